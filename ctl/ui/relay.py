@@ -35,6 +35,7 @@ from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
 from knarr.streams import bearer
+from knarr.streams.channels import RESIZE
 
 BODY_BYTES_MAX = 3 << 20
 """The maximum size of a request body, which is the same as in kube-apiserver."""
@@ -124,6 +125,8 @@ class Relay:
         # Kubernetes refuses a watch without an origin.
         options = {"protocols": protocols, "origin": self._transport.server, "metadata": call.metadata}
         async with self._transport.ws_connect(call.target, **options) as upstream:
+            if request.query.get("hangup") == "true":  # the tab may close before it can send this message itself
+                await upstream.send_bytes(bytes([RESIZE]) + b'{"Width":80,"Height":24,"Hangup":true}')
             browser = web.WebSocketResponse(protocols=[upstream.protocol] if upstream.protocol else protocols)
             await browser.prepare(request)
             await race(_copy(browser, upstream), _copy(upstream, browser))

@@ -142,6 +142,8 @@ def log_request(request: web.Request, target: Target) -> stream.LogRequest:
         log_options.tail_lines = int_parameter(query, "tailLines")
         if log_options.stream not in ("", "All"):
             raise errors.BadRequest("tailLines and a specific stream are mutually exclusive")
+    if query.get("restartCount"):  # the web UI sends this, and Kubernetes ignores it
+        log_options.restart_count = int_parameter(query, "restartCount")
     if query.get("sinceTime"):
         try:
             seconds, nanos = parse_rfc3339(query["sinceTime"])

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from knarr.concurrency.tasks import race
 from knarr.control.api import errors
+from knarr.control.apiserver.rest.options import flag
 from knarr.control.apiserver.rest.responses import status_json
 from knarr.control.apiserver.rest.websocket import accept, accept_lossless
 from knarr.control.relay import Relay
@@ -33,7 +34,7 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
     async with accept_lossless(request, PROTOCOLS) as socket:
         channels = WebSocketChannels(socket, PROTOCOLS[socket.protocol or V1])
         disconnected = asyncio.Event()
-        output = relay(_requests(channels, message, disconnected))
+        output = relay(_requests(channels, message, disconnected, flag(request.query, "hangup")))
         outcome: object = await race(_pump(channels, output), disconnected.wait())
         if isinstance(outcome, dict):
             with suppress(ConnectionError):  # the client disconnected before the last message arrived
@@ -101,8 +102,12 @@ def exit_status(result: stream.Exit) -> dict[str, Any]:
     return status.exited(result.code)
 
 
-async def _requests(channels: WebSocketChannels, message: type[Any], disconnected: asyncio.Event) -> AsyncIterator[Any]:
+async def _requests(
+    channels: WebSocketChannels, message: type[Any], disconnected: asyncio.Event, wants_hangup: bool
+) -> AsyncIterator[Any]:
     """Yield the client's input as ExecRequests or AttachRequests. Set ``disconnected`` when the client disconnects."""
+    if wants_hangup:  # the web UI asks in its URL, because its tab may close before it can send a message
+        yield message(resize=stream.TerminalSize(width=80, height=24, hangup=True))
     sizes = SizeReader()
     while (received := await channels.receive()) is not None:
         if received.channel == STDIN:

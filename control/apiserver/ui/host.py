@@ -36,7 +36,7 @@ from knarr.containers.crilog import stamp_ns
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
 from knarr.control.apiserver.ui.engine import Engine
-from knarr.control.apiserver.ui.log_lines import LineReader
+from knarr.control.apiserver.ui.log_lines import LineReader, split_frames
 from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
 
@@ -248,7 +248,7 @@ class Host:
 
     async def _read_log(self, container_id: str, query: str) -> str:
         body, content_type = await self._engine.get(f"/containers/{container_id}/logs?{query}")
-        output = demultiplex(body) if content_type == MULTIPLEXED else body
+        output = b"".join(payload for _, payload in split_frames(body)[0]) if content_type == MULTIPLEXED else body
         return output.decode(errors="replace")
 
     def _forwarded_ports(self) -> list[dict[str, str]] | None:
@@ -364,17 +364,6 @@ def summarize_volume(volume: dict[str, Any], containers: list[dict[str, Any]]) -
         "created": volume["CreatedAt"],
         "containers": [summarize(item)["name"] for item in users],
     }
-
-
-def demultiplex(stream: bytes) -> bytes:
-    """Strip the 8-byte frame headers from a multiplexed Docker log stream."""
-    payloads = []
-    start = 0
-    while start < len(stream):
-        end = start + 8 + int.from_bytes(stream[start + 4 : start + 8])
-        payloads.append(stream[start + 8 : end])
-        start = end
-    return b"".join(payloads)
 
 
 def _open_node_ports() -> list[int]:

@@ -9,6 +9,16 @@ _STAMP = rb"\d{4}-\d\d-\d\dT[\d:.]+Z "
 _TTY_ENTRY = re.compile(rb"%b(?:[^\n]{%d}(?=%b)|[^\n]*\n)" % (_STAMP, PART_BYTES, _STAMP))
 
 
+def split_frames(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
+    """Return the stream number and payload of each complete frame of a multiplexed log, and the remaining data."""
+    frames = []
+    start = 0
+    while (end := start + HEADER_BYTES + int.from_bytes(data[start + 4 : start + HEADER_BYTES])) <= len(data):
+        frames.append((data[start], data[start + HEADER_BYTES : end]))
+        start = end
+    return frames, data[start:]
+
+
 class LineReader:
     """Parses one response of the engine. The log of a container with a TTY is not multiplexed."""
 
@@ -41,13 +51,7 @@ class LineReader:
         return lines + [line + b"\n" for line in self._unfinished.values()]
 
     def _take_frames(self) -> list[tuple[int, bytes]]:
-        data = self._rest
-        frames = []
-        start = 0
-        while (end := start + HEADER_BYTES + int.from_bytes(data[start + 4 : start + HEADER_BYTES])) <= len(data):
-            frames.append((data[start], data[start + HEADER_BYTES : end]))
-            start = end
-        self._rest = data[start:]
+        frames, self._rest = split_frames(self._rest)
         return frames
 
     def _take_tty_entries(self) -> list[tuple[int, bytes]]:

@@ -110,7 +110,7 @@ def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> As
             raise TargetNotFound(f'the log of pod "{target.pod}" includes its earlier runs: omit --previous')
         return _unless_missing(read_component_log(log, query, position))
     worker = worker_of(kubelet, target.namespace, target.pod)
-    log, container_id = _find_log(worker, target.container, request.previous)
+    log, container_id = _find_log(worker, request)
     return _unless_missing(read_log(log, query, lambda: _is_alive(worker, container_id), position))
 
 
@@ -129,22 +129,30 @@ async def _unless_missing(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes
                 yield data
 
 
-def _find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
+def _find_log(worker: PodWorker, request: pb.LogRequest) -> tuple[Path, str]:
     """Return a container's log path and ID.
 
     The ID is empty if the container has been removed from the runtime. Raises TargetNotFound or TargetNotReady.
     """
-    name = _container_name(worker, name)
+    name = _container_name(worker, request.target.container)
     try:
-        container = instance(worker, name, previous)
+        container = _numbered_instance(worker, name, request) or instance(worker, name, request.previous)
     except TargetNotFound, TargetNotReady:
-        if (leftover := _leftover_log(worker, name, previous)) is None:
+        if (leftover := _leftover_log(worker, name, request.previous)) is None:
             raise
         return leftover, ""
     log = Path(container.log_path)
     if container.started_s and container.over and not log.exists():
         raise _log_removed(worker, name)
     return log, container.id
+
+
+def _numbered_instance(worker: PodWorker, name: str, request: pb.LogRequest) -> Container | None:
+    """Return the instance that the request selects by its restart count, if the runtime has that instance."""
+    runtime = worker.subject.runtime
+    if runtime is None or not request.HasField("restart_count"):
+        return None
+    return next((item for item in started_instances(runtime, name) if item.attempt == request.restart_count), None)
 
 
 def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:

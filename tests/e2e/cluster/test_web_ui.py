@@ -83,7 +83,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
         await browser.sees("The object was deleted.", "#details")
         assert not [problem for problem in browser.problems if "ERR_NETWORK_CHANGED" not in problem]
 
-        await browser.call("Page.addScriptToEvaluateOnNewDocument", source="delete window.WebSocket")
+        await browser.run_before_each_page("delete window.WebSocket")
         await sign_in(browser, cluster)
         await browser.sees("This browser does not support WebSockets", "#notice")
         cluster.ctl("delete", "pod", "heavy")
@@ -310,7 +310,7 @@ async def test_containers_custom_kinds_and_links_to_the_app(cluster: Any, tmp_pa
         assert await browser.run("containers.hidden")
 
         for link in links:
-            await browser.call("Page.navigate", url="about:blank")
+            await browser.navigate("about:blank")
             await until_async(partial(opens, browser, link), link)
 
 
@@ -366,7 +366,7 @@ IS_LISTED = "/^(|No objects found.)$/.test(document.querySelector('#resources .r
 
 async def opens(browser: Browser, url: str) -> bool:
     """Whether the URL leads to Python's file server."""
-    await browser.call("Page.navigate", url=url)
+    await browser.navigate(url)
     return "Directory listing" in await browser.run("document.title")
 
 
@@ -378,7 +378,7 @@ from support.browser import Browser
 from support.waiting import until_async
 
 async def opens(browser, url):
-    await browser.call("Page.navigate", url=url)
+    await browser.navigate(url)
     return "Directory listing" in await browser.run("document.title")
 
 async def main():
@@ -387,7 +387,7 @@ async def main():
         for url in sys.argv[1:]:
             await browser.sees(url)
         for link in await browser.run("[...document.querySelectorAll('.app-link')].map(link => link.text)"):
-            await browser.call("Page.navigate", url="about:blank")
+            await browser.navigate("about:blank")
             await until_async(partial(opens, browser, link), link)
             print(link)
 

@@ -86,7 +86,7 @@ async def test_the_headline_counts_every_pod_and_container(cluster: Any, browser
     await browser.run("location.hash = '#/resources/pods'")
     await browser.sees("exited with code 1", "#resources")
     await save_screenshots(browser, "pods")
-    await browser.call("Emulation.setDeviceMetricsOverride", width=360, height=800, deviceScaleFactor=1, mobile=False)
+    await browser.resize(360, 800)
     assert await browser.run(CUT_OFF) == []
 
     await browser.choose("Dashboard")

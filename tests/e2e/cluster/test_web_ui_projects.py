@@ -127,11 +127,8 @@ async def test_a_crash_at_the_start_and_a_closed_terminal(cluster: Any, project:
             (project / "Dockerfile").write_text('FROM python:host\nCMD ["sh", "-c", "echo crashed; exit 1"]\n')
             await browser.sees("restart 2\n", "#details .log")
             log = await browser.run("document.querySelector('#details .log').innerText")
-            # The first restart is immediate, so on a busy host the first run may be gone before the browser reads it.
             runs = " ".join(re.findall(r"crashed|restart \d|missing", log))
-            expected = (
-                r"(crashed (missing )?restart 1|restart 1 missing) crashed restart 2 crashed( restart 3 crashed)?"
-            )
+            expected = "crashed restart 1 crashed restart 2 crashed( restart 3 crashed)?"
             assert re.fullmatch(expected, runs), log
         os.kill(int((tmp_path / "pid").read_text()), signal.SIGHUP)
         await browser.sees("is not running for this project", "#details")

@@ -52,11 +52,8 @@ async def test_nodes_terminals_and_init_containers(cluster: Any, browser: Browse
     list_commands = partial(cluster.ctl, "exec", "web", "--", "python3", "-c", COMMANDS)
     await closing_ends_background_jobs(browser, "pods/default/web", list_commands)
     await show(browser, "pods/default/web/terminal", "#", ".rows")
-    start = "command.value = `sh -c ': >/started; read line; early'`; command.form.requestSubmit()"
-    await browser.run(f"{start}; command.value = `sh -c 'echo \"a  b\"'`; command.form.requestSubmit()")
+    await browser.run("command.value = `sh -c 'echo \"a  b\"'`; command.form.requestSubmit()")
     await browser.sees("a  b", ".rows")
-    await until_async(lambda: not cluster.run("exec", "web", "--", "sh", "-c", "test -e /started").returncode, "sh")
-    await until_async(lambda: "early" not in list_commands(), "the hangup", retry_on=(Exception,))
 
     await show(browser, "resources/events", "Last Seen", "[aria-sort=ascending]")
     await browser.run("namespace.value = 'kube-system'; namespace.dispatchEvent(new Event('change'))")

@@ -49,6 +49,14 @@ def create_pod(cluster: Any, name: str, *containers: dict[str, Any], **spec: Any
     cluster.ctl("create", "-f", "-", stdin=json.dumps(pod))
 
 
+def publish_project(cluster: Any, name: str, replicas: dict[str, Any]) -> None:
+    """Publish the status of a project with one service, as ``ctl dev`` does."""
+    status = {"version": 1, "name": name, "services": [{"name": "web", "state": "ready", **replicas}]}
+    metadata = {"name": name, "labels": {"knarr.dev/dev-status": name}}
+    document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
+    cluster.ctl("apply", "-f", "-", stdin=json.dumps({**document, "data": {"status": json.dumps(status)}}))
+
+
 def new_link(cluster: Any, *flags: str) -> str:
     return str(cluster.ctl("ui", "--no-browser", *flags).split()[0])
 
@@ -114,6 +122,23 @@ async def test_a_terminal_on_another_node_ends_with_its_tab_or_session(cluster: 
     for flags, user in (((), "kubernetes-admin"), (("--as=viewer",), "viewer")):
         await reload_by(browser, f"location.href = '{new_link(cluster, *flags)}'")
         assert await browser.run(USER) == f"You are {user}"
+
+
+async def test_a_terminal_that_closes_before_its_first_message_leaves_no_shell(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("container", "run", "-d", "--name=early", "python:host", "python3", "-c", SLEEP)
+    targets = {"pods/default/shell": ("exec", "shell", "--"), "docker//early": ("container", "exec", "early")}
+    await browser.run("WebSocket.prototype.send = function () { this.close(); }")
+    for route, prefix in targets.items():
+        await browser.run(f"location.hash = '#/{route}/terminal'")
+        for _ in range(5):
+            await browser.sees("The connection was closed.", "#details")
+            await browser.run("command.value = 'sh -s left-behind'; command.form.requestSubmit()")
+        await browser.sees("The connection was closed.", "#details")
+        list_commands = partial(cluster.ctl, *prefix, "python3", "-c", COMMANDS)
+        await until_async(lambda run=list_commands: "left-behind" not in run(), "the hangup", retry_on=(Exception,))
+        await browser.run("location.hash = '#'")
+        await holds(browser, "details.hidden")
+    cluster.ctl("container", "rm", "--force", "early")
 
 
 async def test_a_terminal_keeps_its_scroll_position_until_a_key_is_pressed(browser: Browser) -> None:
@@ -195,6 +220,22 @@ async def test_a_card_links_to_the_log_that_failed(cluster: Any, browser: Browse
     cluster.ctl("delete", "pods", *links, "--force")
 
 
+async def test_a_project_shows_a_first_run_that_crashed_before_the_browser_asked(
+    cluster: Any, browser: Browser
+) -> None:
+    crashes = "import os, sys; runs = len(os.listdir('/data')); os.mkdir(f'/data/{runs}'); sys.exit(f'crash {runs}')"
+    app = {**container("app", crashes), "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    create_pod(cluster, "quick", app, volumes=[{"name": "data", "emptyDir": {}}])
+    waiting = "{.status.containerStatuses[0].state.waiting.reason}"
+    cluster.ctl("wait", f"--for=jsonpath={waiting}=CrashLoopBackOff", "pod/quick")
+    publish_project(cluster, "quick", {"pods": ["default/quick"]})
+    await browser.run("location.hash = '#/dev/default/quick/log'")
+    await browser.sees("crash 1", ".log")
+    await browser.sees("crash 0", ".log")
+    assert (await browser.run(LOG_TEXTS))[:4] == ["pod quick", "crash 0", "pod quick, restart 1", "crash 1"]
+    cluster.ctl("delete", "pod/quick", "configmap/quick", "--force")
+
+
 @pytest.mark.parametrize("target", ["pods", "containers"])
 async def test_a_hidden_tab_gets_every_line_of_a_project(cluster: Any, browser: Browser, target: str) -> None:
     def replace(name: str) -> None:
@@ -205,10 +246,7 @@ async def test_a_hidden_tab_gets_every_line_of_a_project(cluster: Any, browser: 
         else:
             command = ("python:host", "python3", "-c", COUNTER, name)
             replica = {"id": cluster.ctl("container", "run", "-d", f"--name={name}", *command).strip(), "name": name}
-        status = {"version": 1, "name": target, "services": [{"name": "web", "state": "ready", target: [replica]}]}
-        metadata = {"name": target, "labels": {"knarr.dev/dev-status": target}}
-        document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
-        cluster.ctl("apply", "-f", "-", stdin=json.dumps({**document, "data": {"status": json.dumps(status)}}))
+        publish_project(cluster, target, {target: [replica]})
 
     def remove(name: str) -> None:
         prefix = () if target == "pods" else ("container",)
@@ -282,7 +320,7 @@ async def test_back_reload_and_enter_keep_to_the_list(cluster: Any, browser: Bro
 
     await reload_by(browser, "location.reload()")
     await holds(browser, "kind.value === 'deployments' && namespace.value === 'default'")
-    await browser.call("Emulation.setDeviceMetricsOverride", width=390, height=800, deviceScaleFactor=1, mobile=False)
+    await browser.resize(390, 800)
     await holds(browser, MARK_IS_COVERED)
     await browser.run("history.go(-2)")
     await browser.sees("shell", "#resources")

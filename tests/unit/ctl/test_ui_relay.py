@@ -12,6 +12,8 @@ from yarl import URL
 from knarr.control.client.config import ActAs, Target
 from knarr.control.client.http.login import Login
 from knarr.ctl.ui.relay import serving, upstream_call
+from knarr.streams.channels import RESIZE
+from knarr.streams.resize import SizeReader
 
 VIEWER = ActAs("viewer", ["guests"])
 AS_VIEWER = [("impersonate-user", "viewer"), ("impersonate-group", "guests")]
@@ -40,6 +42,8 @@ async def browser(received):
         if not socket.can_prepare(request):
             return web.Response()
         await socket.prepare(request)
+        if "hangup" in request.query:
+            await socket.send_bytes(await socket.receive_bytes())
         return socket
 
     async def review(obj):
@@ -74,6 +78,15 @@ async def test_reads_writes_and_streams_all_act_as_that_user(browser, received):
     assert [await status_of(http, method, headers=headers) for method in ("GET", "DELETE")] == [200, 200]
     async with http.ws_connect("/api/v1/namespaces/a/pods/web/exec", headers=headers):
         assert received == [("GET", AS_VIEWER), ("DELETE", AS_VIEWER), ("GET", AS_VIEWER)]
+
+
+async def test_the_relay_asks_for_the_hangup_of_a_terminal_without_waiting_for_the_browser(browser):
+    http, secret = browser
+    headers = await sign_in(http, secret)
+    async with http.ws_connect("/api/v1/namespaces/a/pods/web/exec?hangup=true", headers=headers) as socket:
+        echoed = await socket.receive_bytes(timeout=30)
+    sizes = SizeReader()
+    assert echoed[0] == RESIZE and sizes.feed(echoed[1:]) and sizes.wants_hangup
 
 
 async def test_nothing_is_relayed_without_a_session(browser, received):

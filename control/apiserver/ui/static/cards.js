@@ -1,6 +1,6 @@
 // The cards above the node overview: pods that need attention, with the findings of `ctl why`, and failing containers.
 
-import { byId, el, reconcile, setText } from "./dom.js";
+import { byId, el, reconcile, setText, tile } from "./dom.js";
 import { linkTo, linkToContainer } from "./links.js";
 import { statusesOf } from "./log.js";
 import { appKey } from "./nodes.js";
@@ -94,7 +94,7 @@ function card({ health, title, place, link, summary, detail, logLine, reasons = 
     logLine && el("a", { class: "log-line", href: link("log"), title: "Open the log" }, logLine),
     el("ul", { class: "findings" }, reasons.map((text) => el("li", {}, text))),
   ];
-  return el("li", { "data-key": link("") }, el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }), el("div", {}, content.filter(Boolean)));
+  return el("li", { "data-key": link("") }, tile(health), el("div", {}, content.filter(Boolean)));
 }
 
 /** Return the texts of a pod's card. If there is no explanation, as for a past moment, they come from the verdict. */

@@ -2,7 +2,8 @@
 
 import { actionList, confirmed, write } from "./actions.js";
 import { chart } from "./charts.js";
-import { byId, el, properties, reconcile, setText } from "./dom.js";
+import { withoutReported } from "./devstatus.js";
+import { byId, el, properties, reconcile, setText, tile } from "./dom.js";
 import { linkToContainer } from "./links.js";
 import { LogView, Poller, containerSource } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
@@ -20,9 +21,7 @@ const MAX_SAMPLES = 300;
 
 /** Draw the containers of `host` that match `filter`, except those that `devProjects` already show. */
 export function drawContainers({ containers, network, error }, filter, devProjects) {
-  const shown = new Set(devProjects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
-  const others = (containers ?? []).filter(({ name }) => !shown.has(name));
-  const matching = others.filter(filter.container);
+  const matching = withoutReported(containers ?? [], devProjects).filter(filter.container);
   const section = byId("containers");
   section.hidden = !matching.length;
   setText(section.querySelector(".remark"), error);
@@ -30,7 +29,7 @@ export function drawContainers({ containers, network, error }, filter, devProjec
     el(
       "li",
       { "data-key": container.name },
-      el("span", { class: "tile", "data-health": container.verdict.health, role: "img", "aria-label": HEALTH[container.verdict.health].name }),
+      tile(container.verdict.health, HEALTH[container.verdict.health].name),
       el("a", { href: linkToContainer(container), title: container.name }, container.service ? container.name.replace(`${container.project}-`, "") : container.name),
       el("span", { class: "addresses" }, container.image),
       el("span", { class: "urls" }, appLinks(containerUrls(container, network).slice(0, 1))),

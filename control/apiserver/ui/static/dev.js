@@ -1,7 +1,7 @@
 // The projects of `ctl dev` in the overview: each service with its state, URL, last build and problem.
 
 import { requestRebuild } from "./actions.js";
-import { byId, el, reconcile } from "./dom.js";
+import { byId, el, reconcile, tile } from "./dom.js";
 import { linkToProject, linkToService } from "./links.js";
 import { stripControls } from "./logbuffer.js";
 import { formatDuration } from "./quantities.js";
@@ -33,7 +33,7 @@ function row(project, service) {
 export const errorText = (text) => el("pre", { class: "error", tabindex: "0" }, stripControls(text));
 
 export const stateBadge = ({ state, health, buildFailed }) =>
-  el("span", { class: "status", "data-health": health }, el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }), buildFailed ? "build failed" : state);
+  el("span", { class: "status", "data-health": health }, tile(health), buildFailed ? "build failed" : state);
 
 export const urlOf = ({ url, links }) => el("span", { class: "url" }, links.includes(url) ? appLinks([url]) : url && el("code", {}, url));
 

@@ -10,7 +10,8 @@ import { hasEngineAccess } from "./session.js";
 
 const SHOWN_MS = 700;
 const BACKGROUND_MS = 9000;
-// The first restart is immediate, and hides the log of a first run that has crashed. So a new container is polled often.
+// The first restart is immediate, and Kubernetes' own API server then hides the log of a first run that has crashed. So a
+// new container is polled often.
 const STARTING_MS = 50;
 const STARTING_READS = 300;
 const MAX_REPLICAS = 10;

@@ -2,7 +2,7 @@
 
 import { buildSummary, errorText, problemOf, rebuildButton, stateBadge, urlOf } from "./dev.js";
 import { logOf } from "./devlogs.js";
-import { el, reconcile } from "./dom.js";
+import { el, isScrolledToEnd, reconcile } from "./dom.js";
 import { isKnown, pluralOf } from "./kinds.js";
 import { linkTo, linkToContainer, linkToProject } from "./links.js";
 import { LogView, Poller } from "./log.js";
@@ -80,7 +80,7 @@ export class ProjectPanel {
     if (buildLog === this.#buildText) return;
     this.#buildText = buildLog;
     const box = this.body.firstChild ?? this.body.appendChild(el("pre", { class: "log build", tabindex: "0", "aria-label": "Build log" }));
-    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+    const isAtEnd = isScrolledToEnd(box);
     const lines = (buildLog.trimEnd() || "There is no build output.").split("\n");
     reconcile(box, lines.map((line, index) => el("div", { class: buildErrorLine >= 0 && index >= buildErrorLine && "failure" }, stripControls(line) || " ")));
     const error = box.querySelector(".failure");

@@ -76,6 +76,12 @@ export function withObservedStates(project, pods, containers) {
   return { ...project, services: project.services.map(observed) };
 }
 
+/** The containers that belong to no service of these projects. */
+export function withoutReported(containers, projects) {
+  const reported = new Set(projects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
+  return containers.filter(({ name }) => !reported.has(name));
+}
+
 /** Return the projects' part of the headline, as [{text, health, project, service}]. */
 export function projectHeadline(projects) {
   const all = projects.flatMap((project) => project.services.map((service) => ({ project, service })));

@@ -122,3 +122,9 @@ export function properties(rows) {
 }
 
 export const byId = (id) => document.getElementById(id);
+
+/** The colored square for a state. Screen readers skip it unless it has a `label`. */
+export const tile = (health, label) => el("span", { class: "tile", "data-health": health, ...(label ? { role: "img", "aria-label": label } : { "aria-hidden": "true" }) });
+
+/** Whether a box is scrolled to within `margin` pixels of its end. */
+export const isScrolledToEnd = (box, margin = 40) => box.scrollHeight - box.scrollTop - box.clientHeight < margin;

@@ -1,7 +1,7 @@
 // The filter in the sidebar. It accepts parts of names, and states such as "is:failing". The key "/" focuses it,
 // and Enter opens the first row of a list. On the overview, it opens the match with the worst state.
 
-import { byId, el, reconcile, setText } from "./dom.js";
+import { byId, el, reconcile, setText, tile } from "./dom.js";
 import { linkTo, linkToContainer } from "./links.js";
 import { setFilterMatches } from "./nodes.js";
 import { count } from "./quantities.js";
@@ -87,7 +87,7 @@ export class Filter {
       el(
         "li",
         { "data-key": href },
-        el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name }),
+        tile(health, HEALTH[health].name),
         el("a", { href }, name),
         showsNamespaces && namespace && el("span", { class: "in-namespace" }, `in ${namespace}`),
       );

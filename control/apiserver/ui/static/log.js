@@ -1,6 +1,6 @@
 // Reads the logs of pods and containers, and shows them as they grow.
 
-import { el, setChildren, setText } from "./dom.js";
+import { el, isScrolledToEnd, setChildren, setText } from "./dom.js";
 import { LogBuffer, MAX_KEPT, parseLine } from "./logbuffer.js";
 import { connect, hasSockets, isSignedIn, request } from "./session.js";
 import { moment } from "./timetravel.js";
@@ -21,8 +21,8 @@ function logPath({ metadata }, query) {
 }
 
 /** The last lines of a container's log, up to the time `at`, as a `LogBuffer` reads them. Throws ApiError, NetworkError. */
-async function readLog(pod, container, { previous = false, after = "", at = moment()?.at } = {}) {
-  const query = { container, timestamps: true, ...since(after) };
+async function readLog(pod, container, { previous = false, after = "", at = moment()?.at, ...selection } = {}) {
+  const query = { container, timestamps: true, ...selection, ...since(after) };
   const limit = after ? MAX_KEPT : LINES;
   const endOf = (all) => ({ lines: all.slice(-limit), isCut: all.length > limit });
   if (!at) return endOf(await lines(pod, { ...query, previous, tailLines: limit + 1 }, limit + 1));
@@ -49,7 +49,7 @@ async function lines(pod, query, limit, until = "9") {
   return kept;
 }
 
-/** The sources for a `LogBuffer` of the last two runs of a pod's container, whose logs the node keeps. */
+/** The sources for a `LogBuffer` of the last two runs of a pod's container, whose logs the node keeps. Kubernetes ignores `restartCount`. */
 export function runsOf(pod, container) {
   const { state = {}, lastState, restartCount = 0 } = statusesOf(pod).find(({ name }) => name === container) ?? {};
   const source = (run, previous) => ({
@@ -57,12 +57,12 @@ export function runsOf(pod, container) {
     run,
     title: pod.metadata.name,
     hasEnded: previous,
-    read: (after) => readLog(pod, container, { previous, after, at: null }),
-    follow: (after, ...rest) => followLog(logPath(pod, { container, timestamps: true, follow: true, ...since(after) }), ...rest),
+    read: (after) => readLog(pod, container, { previous, after, at: null, restartCount: run }),
+    follow: (after, ...rest) => followLog(logPath(pod, { container, timestamps: true, follow: true, restartCount: run, ...since(after) }), ...rest),
   });
-  const current = source(restartCount, false);
-  if (!state.running && !state.terminated) return [{ ...current, isWaiting: !lastState?.terminated }];
-  return restartCount ? [source(restartCount - 1, true), current] : [current];
+  const isDue = !state.running && !state.terminated;
+  const current = { ...source(restartCount, false), isWaiting: isDue && !lastState?.terminated, isBackingOff: isDue };
+  return restartCount && !current.isWaiting ? [source(restartCount - 1, true), current] : [current];
 }
 
 export const statusesOf = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? []), ...(status.ephemeralContainerStatuses ?? [])];
@@ -145,7 +145,7 @@ export class LogView {
     [this.#lines, this.#remarks] = [lines, remarks];
     const { box } = this;
     const query = this.search.value.toLowerCase();
-    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+    const isAtEnd = isScrolledToEnd(box);
     const shown = lines.filter(({ label, text }) => `${label} ${text}`.toLowerCase().includes(query));
     setChildren(box, shown.map((line) => this.#rows.get(line) ?? this.#addRow(line)));
     setText(this.state, [query && `${shown.length} of ${lines.length} lines.`, ...remarks].filter(Boolean).join(" "));
@@ -199,9 +199,10 @@ export class Log {
     const { uid, name } = pod.metadata;
     if (moment()) return [{ key: uid, title: name, read: () => readLog(pod, container) }];
     const runs = runsOf(pod, container);
-    if (!this.#firstRuns.has(uid)) this.#firstRuns.set(uid, runs.at(this.previous.checked ? 0 : -1).run);
+    const previous = runs.find(({ isBackingOff }) => isBackingOff) ?? runs[0]; // as for `ctl logs --previous`
+    if (!this.#firstRuns.has(uid)) this.#firstRuns.set(uid, (this.previous.checked ? previous : runs.at(-1)).run);
     const first = this.#firstRuns.get(uid);
-    const shown = this.previous.checked ? runs.slice(0, 1) : runs.filter(({ run }) => run >= first);
+    const shown = this.previous.checked ? [previous] : runs.filter(({ run }) => run >= first);
     return shown.map((source) => ({ ...source, opening: (run) => run > first && `restart ${run}` }));
   }
 

@@ -14,8 +14,9 @@
 //
 // A log is deleted with its container, so only a stream gets the last lines. Reading is the fallback for a lost stream.
 //
-// A pod's status lags behind its node, so a request for one run may return a later one. Runs are therefore recognized
-// by the times of their lines, and the number in a request is only a lower bound.
+// A pod's status lags behind its node, so a request for one run returns a later one if the node has removed that run, or
+// if the API server is Kubernetes' own. Runs are therefore recognized by the times of their lines, and the number in a
+// request is only a lower bound.
 
 export const MAX_KEPT = 5000;
 const BEGINNING = "1970-01-01T00:00:01Z";

@@ -1,7 +1,7 @@
 // Draws the node overview: a card for each node, with a tile for each pod. An element lives as long as its object, so
 // that the browser animates changes, and a thousand pods are cheap to update.
 
-import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
+import { byId, el, setAttribute, setChildren, setText, tile } from "./dom.js";
 import { linkTo } from "./links.js";
 import { formatBytes, formatCpu } from "./quantities.js";
 import { HEALTH, nodeState } from "./status.js";
@@ -78,7 +78,7 @@ function drawWorkloads(parts, pods, showsNamespaces) {
       workload = { list, root: el("div", { class: "workload" }, el("span", { class: "app", title: entries[0].app }, entries[0].app), list) };
       parts.groups.set(key, workload);
     }
-    setChildren(workload.list, entries.map(tile));
+    setChildren(workload.list, entries.map(podTile));
     return isFirst ? [parts.headings.get(namespace), workload.root] : workload.root;
   });
   setChildren(parts.workloads, groups);
@@ -94,7 +94,7 @@ function grouped(entries) {
   return groups;
 }
 
-function tile({ pod, state }) {
+function podTile({ pod, state }) {
   const { uid, name } = pod.metadata;
   let item = tiles.get(uid);
   if (!item) {
@@ -144,7 +144,7 @@ function drawLegend(list, { byHealth }) {
   if (list.dataset.key === key) return;
   list.dataset.key = key;
   const items = used.map(([health]) =>
-    el("li", {}, el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }), HEALTH[health].name),
+    el("li", {}, tile(health), HEALTH[health].name),
   );
   setChildren(list, items);
 }

@@ -1,6 +1,6 @@
 // The list of all objects of one kind, with the columns that `ctl get` prints.
 
-import { byId, el, reconcile, setText } from "./dom.js";
+import { byId, el, reconcile, setText, tile } from "./dom.js";
 import { discovered, pathOf } from "./kinds.js";
 import { currentRoute, linkTo } from "./links.js";
 import { atVersion } from "./live.js";
@@ -145,7 +145,7 @@ export class ResourceList {
 }
 
 function tableRow({ metadata, verdict, cells: [name, ...cells] }, [, ...columns], href) {
-  const mark = verdict?.health ? el("span", { class: "tile", "data-health": verdict.health, role: "img", "aria-label": HEALTH[verdict.health].name }) : null;
+  const mark = verdict?.health ? tile(verdict.health, HEALTH[verdict.health].name) : null;
   return el(
     "tr",
     { "data-key": `${metadata.namespace}/${name}`, class: cells[columns.indexOf("Type")] === "Warning" && "warning" },

@@ -1,12 +1,17 @@
 // The links of the sidebar: the overview, the services of each project, the containers, and the most common kinds.
 
-import { byId, el, reconcile } from "./dom.js";
+import { withoutReported } from "./devstatus.js";
+import { byId, el, reconcile, tile } from "./dom.js";
 import { discovered } from "./kinds.js";
 import { PROJECT, currentRoute, linkToContainer, linkToProject, linkToService } from "./links.js";
 
 const KINDS = { pods: "Pods", deployments: "Deployments", services: "Services", ingresses: "Ingresses", nodes: "Nodes", events: "Events" };
 
 const link = (href, isCurrent, attributes, ...children) => el("a", { href, "aria-current": isCurrent && "page", ...attributes }, ...children);
+
+/** The link to a service or container of a project, with its state. */
+const memberLink = (href, isCurrent, { name, state, health }, label = name) =>
+  link(href, isCurrent, { title: `${name}: ${state}`, "data-health": health }, tile(health, state), el("span", {}, label));
 
 /** `containers` is null if the user may not see them. */
 export function drawSidebar(projects, containers) {
@@ -20,17 +25,10 @@ export function drawSidebar(projects, containers) {
 
 /** The containers of each Compose project that no `ctl dev` reports. */
 function composeLinks(containers, projects) {
-  const reported = new Set(projects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
   const [view, , selected] = currentRoute();
   const containerLink = ({ name, project, verdict: { health } }) =>
-    link(
-      linkToContainer({ name }),
-      view === "docker" && selected === name,
-      { title: `${name}: ${health}`, "data-health": health },
-      el("span", { class: "tile", "data-health": health, role: "img", "aria-label": health }),
-      el("span", {}, name.replace(`${project}-`, "")),
-    );
-  const groups = Map.groupBy(containers.filter(({ name, project }) => project && !reported.has(name)), ({ project }) => project);
+    memberLink(linkToContainer({ name }), view === "docker" && selected === name, { name, state: health, health }, name.replace(`${project}-`, ""));
+  const groups = Map.groupBy(withoutReported(containers, projects).filter(({ project }) => project), ({ project }) => project);
   return [...groups].flatMap(([project, members]) => [el("span", { class: "group", "data-key": project }, project), ...members.map(containerLink)]);
 }
 
@@ -38,14 +36,7 @@ function projectLinks(project, all) {
   const [view, namespace, configMap, , selected] = currentRoute();
   const isOpen = view === PROJECT && namespace === project.namespace && configMap === project.configMap;
   const hasTwin = all.some((other) => other !== project && other.name === project.name);
-  const serviceLink = (service) =>
-    link(
-      linkToService(project, service),
-      isOpen && selected === service.name,
-      { title: `${service.name}: ${service.state}`, "data-health": service.health },
-      el("span", { class: "tile", "data-health": service.health, role: "img", "aria-label": service.state }),
-      el("span", {}, service.name),
-    );
+  const serviceLink = (service) => memberLink(linkToService(project, service), isOpen && selected === service.name, service);
   const title = el("span", {}, hasTwin ? `${project.name} in ${project.namespace}` : project.name);
   return [link(linkToProject(project), isOpen && !selected, { class: "group", title: "The logs of all services" }, title), ...project.services.map(serviceLink)];
 }

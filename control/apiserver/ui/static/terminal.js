@@ -1,7 +1,7 @@
 // A shell in a container: Kubernetes' exec over a WebSocket, drawn by screen.js.
 
 import { splitWords } from "./commands.js";
-import { el, setText } from "./dom.js";
+import { el, isScrolledToEnd, setText } from "./dom.js";
 import { keyCode } from "./keys.js";
 import { containerSelector } from "./log.js";
 import { Screen } from "./screen.js";
@@ -9,13 +9,9 @@ import { connect, hasSockets } from "./session.js";
 
 const [STDIN, , , STATUS, RESIZE] = [0, 1, 2, 3, 4]; // the first byte of each message
 const PROTOCOL = "v5.channel.k8s.io";
-const HANGUP_MS = 3000; // the time that a request for a hangup gets to reach the node
-
-const frame = (channel, text) => new TextEncoder().encode(String.fromCharCode(channel) + text);
 
 export class Terminal {
   #socket = null;
-  #hasOutput = false;
   #drawing = 0;
 
   /** `pathOf()` returns the path of the exec endpoint. `pod` is omitted for a Docker container. */
@@ -53,30 +49,17 @@ export class Terminal {
 
   close() {
     this.observer.disconnect();
-    this.#hangUp();
-    cancelAnimationFrame(this.#drawing);
-  }
-
-  /** Close the connection. If the program is still starting, it must first learn that it is to end with the connection. */
-  #hangUp() {
-    const socket = this.#socket;
+    this.#socket?.close();
     this.#socket = null;
-    if (!socket || this.#hasOutput) return socket?.close();
-    const request = () => {
-      socket.send(frame(RESIZE, JSON.stringify({ Width: 80, Height: 24, Hangup: true })));
-      setTimeout(() => socket.close(), HANGUP_MS);
-    };
-    socket.onmessage = null;
-    if (socket.readyState === WebSocket.OPEN) request();
-    else socket.onopen = request;
+    cancelAnimationFrame(this.#drawing);
   }
 
   #start() {
     const words = splitWords(this.command.value);
     if (!words?.length) return setText(this.state, words ? "Enter a command." : "The command has a quote that is not closed.");
-    this.#hangUp();
-    this.#hasOutput = false;
-    const query = new URLSearchParams({ container: this.container.value(), stdin: true, stdout: true, tty: true });
+    this.#socket?.close();
+    // `hangup` makes the node end the program when the connection closes.
+    const query = new URLSearchParams({ container: this.container.value(), stdin: true, stdout: true, tty: true, hangup: true });
     for (const word of words) query.append("command", word);
     this.screen = new Screen(80, 24, (response) => this.#send(response));
     const socket = connect(`${this.pathOf()}?${query}`, PROTOCOL);
@@ -92,7 +75,6 @@ export class Terminal {
       this.keys.focus({ preventScroll: true });
     };
     socket.onmessage = ({ data }) => {
-      this.#hasOutput ||= data.byteLength > 1;
       const bytes = new Uint8Array(typeof data === "string" ? new TextEncoder().encode(data) : data);
       if (bytes[0] === STATUS) exitMessage = describeExit(new TextDecoder().decode(bytes.subarray(1)));
       else this.#show(decoder.decode(bytes.subarray(1), { stream: true }));
@@ -107,7 +89,7 @@ export class Terminal {
     this.screen.write(text);
     this.#drawing ||= requestAnimationFrame(() => {
       this.#drawing = 0;
-      const isAtEnd = this.box.scrollHeight - this.box.scrollTop - this.box.clientHeight < 8;
+      const isAtEnd = isScrolledToEnd(this.box, 8);
       this.screen.draw(this.rows);
       if (isAtEnd) this.#scrollToEnd();
       setText(this.spoken, this.screen.lastLines(3));
@@ -148,10 +130,10 @@ export class Terminal {
   }
 
   #send(text, channel = STDIN) {
-    if (text && this.#socket?.readyState === 1) this.#socket.send(frame(channel, text));
+    if (text && this.#socket?.readyState === 1) this.#socket.send(new TextEncoder().encode(String.fromCharCode(channel) + text));
   }
 
-  /** Send the terminal size to the program. `Hangup` makes the node end the program when the connection closes. */
+  /** Send the terminal size to the program. */
   #fit() {
     const probe = el("span", { class: "row" }, "m".repeat(10));
     this.rows.append(probe);
@@ -166,7 +148,7 @@ export class Terminal {
     this.screen.resize(columns, lines);
     this.screen.draw(this.rows);
     this.#scrollToEnd();
-    this.#send(JSON.stringify({ Width: columns, Height: lines, Hangup: true }), RESIZE);
+    this.#send(JSON.stringify({ Width: columns, Height: lines }), RESIZE);
   }
 }
 
