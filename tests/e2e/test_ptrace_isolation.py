@@ -147,6 +147,14 @@ def test_a_bind_mount_that_must_hide_its_submounts_is_refused(host):
     assert result.returncode and "isolates containers with ptrace" in result.stderr
 
 
+def test_a_sysctl_without_an_effect_is_shown_but_gets_a_warning(host):
+    result = host.run(
+        "ctl", *RUN, "--rm", "--sysctl=net.core.somaxconn=9", "box", "cat", "/proc/sys/net/core/somaxconn"
+    )
+    assert result.stdout == "9\n"
+    assert "net.core.somaxconn has no effect" in result.stderr
+
+
 def test_the_first_process_adopts_orphans(host):
     script = "import os; os.system('(sleep 1; exit 7) &'); print(os.waitstatus_to_exitcode(os.wait()[1]))"
     assert host.ctl(*RUN, "--rm", "box", "python3", "-c", script) == "7\n"
