@@ -1,4 +1,4 @@
-"""``ctl demo`` and ``ctl up`` on hosts that cannot run pods. ``tests/fresh.py`` tries whole hosts."""
+"""``ctl demo`` and ``ctl up`` on hosts that deny namespaces. ``tests/fresh.py`` tries whole hosts."""
 
 import os
 import re
@@ -34,11 +34,18 @@ def new_host(setup):
     return [*NEW_HOST, "sh", "-ec", f'mount -t tmpfs none /run; ip link set lo up; {setup}; "$@"', "sh"]
 
 
-def test_the_demo_runs_containers_where_namespaces_are_denied(state_dir):
+def test_the_demo_runs_pods_where_namespaces_are_denied(state_dir):
     result = ctl([*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES], state_dir, "demo")
     assert result.returncode == 0, result.stdout + result.stderr
-    assert result.stdout.count("does not contain hostile images") == 1 and "You've hit two" in result.stdout
-    assert result.stdout.endswith("with containers but without pods.\n") and not state_dir.exists()
+    assert result.stdout.count("does not contain hostile images") == 1 and "You've hit kubia" in result.stdout
+    assert "All 10 steps passed" in result.stdout.splitlines()[-1] and not state_dir.exists()
+
+
+def test_the_doctor_reports_what_only_namespaces_need_as_notes(state_dir):
+    result = ctl([*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES], state_dir, "doctor")
+    assert result.returncode == 0 and re.search("note +place-rights +this matters only for namespaces", result.stdout)
+    assert "place-rights: start the container with" in result.stdout
+    assert ctl([*new_host(IN_CONTAINER), *WITHOUT_ISOLATION], state_dir, "doctor").returncode == 1
 
 
 def test_dev_runs_a_compose_project_where_namespaces_are_denied(state_dir):
@@ -54,7 +61,9 @@ def test_dev_runs_a_compose_project_where_namespaces_are_denied(state_dir):
     """
     command = [*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES, "sh", "-ec", script]
     result = subprocess.run(command, capture_output=True, text=True)
-    assert "because pods need namespaces" in result.stdout and " Up " in result.stdout, result.stdout + result.stderr
+    assert "isolates containers with ptrace" in result.stdout + result.stderr and " Up " in result.stdout, (
+        result.stdout + result.stderr
+    )
 
 
 def test_the_files_of_a_volume_keep_their_owners_when_root_gets_namespaces(state_dir):
@@ -89,8 +98,11 @@ def test_a_container_of_root_is_not_started_with_other_files_when_root_loses_nam
     assert "was created with namespaces" in result.stderr
 
 
-@pytest.mark.parametrize(("prefix", "isolation"), [((), "namespaces"), (WITHOUT_CAPABILITIES, "ptrace")])
-def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir, prefix, isolation):
+@pytest.mark.parametrize(
+    ("prefix", "isolation", "has_pods"),
+    [((), "namespaces", False), (WITHOUT_CAPABILITIES, "ptrace", False), (WITHOUT_CAPABILITIES, "ptrace", True)],
+)
+def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir, prefix, isolation, has_pods):
     # The overlay would hide the checkout and its Python if they were in /tmp or /var/tmp, so they are mounted again.
     kept = list(enumerate(shlex.quote(str(path)) for path in (Path(__file__).resolve().parents[2], sys.prefix)))
     save = "".join(f"mkdir /run/{number}; mount --rbind {path} /run/{number}; " for number, path in kept)
@@ -99,12 +111,18 @@ def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir
         "mkdir /run/l /run/u /run/w; mount -t overlay -o lowerdir=/run/l,upperdir=/run/u,workdir=/run/w x /var/tmp; "
         "mount --bind /var/tmp /tmp; export TMPDIR=/tmp; cd /; "
     )
+    pod = (
+        "ctl run once --image=sleep:host --image-pull-policy=Never --restart=Never --command -- sleep 0; "
+        "ctl wait pod/once --for=jsonpath={.status.phase}=Succeeded --timeout=2m; "
+    )
     script = (
         "ctl image from-host sleep --tag sleep:host; ctl container run --rm --pull=never sleep:host sleep 0; "
+        f"{pod if has_pods else ''}"
         "ctl container system info --format '{{json .DriverStatus}}'"
     ).replace("ctl ", f"{sys.executable} -m knarr.ctl ")
     host = new_host(save + overlays + restore + IN_CONTAINER)
-    result = ctl([*host, *prefix], state_dir, "test-cluster", "--docker-only", "--", "sh", "-ec", script)
+    flag = "--nodes=2" if has_pods else "--docker-only"
+    result = ctl([*host, *prefix], state_dir, "test-cluster", flag, "--", "sh", "-ec", script)
     assert result.returncode == 0 and f'"{isolation}"' in result.stdout, result.stderr
 
 
