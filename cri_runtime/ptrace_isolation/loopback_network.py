@@ -1,4 +1,4 @@
-"""Implements the pod network and user-defined networks on a node without namespaces. See also ``addresses.py``.
+"""Implements the pod network and user-defined networks on a node without namespaces.
 
 Such a network has no devices. It consists only of files, which tell the processes that trace the containers which pod
 has which IP address.
@@ -40,7 +40,7 @@ class LoopbackNetwork:
     calls, so the engine can use either class. The methods raise NetworkError.
 
     The allocated addresses are stored in ``directory``. ``table`` is a directory that all of the node's networks share,
-    and that maps each IP address to its pod (see ``addresses.py``).
+    and that maps each IP address to its pod (see ``knarr/network/loopback``).
     """
 
     is_pod_independent = True
@@ -168,7 +168,7 @@ class LoopbackNetwork:
 class PodNetwork(LoopbackNetwork):
     """The node's default network for pods.
 
-    Its directory also contains the user-defined networks, and the table of all IP addresses (see ``addresses.py``).
+    Its directory also contains the user-defined networks, and the table of all IP addresses.
     """
 
     _is_in_cluster = True

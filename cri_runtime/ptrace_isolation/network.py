@@ -1,7 +1,7 @@
 """Translates between the addresses that a container uses and the real addresses on the host's loopback interface.
 
 On the host, a container's socket has the address 127.SCOPE.X.Y. X and Y encode the container's port. The *scope*
-encodes the IP address to which a server is bound, or to which a client connects. ``addresses.py`` has the details.
+encodes the IP address to which a server is bound, or to which a client connects. See ``knarr/network/loopback``.
 """
 
 import errno
