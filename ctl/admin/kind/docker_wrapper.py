@@ -19,6 +19,7 @@ from knarr.ctl.admin.kind import node_audit, node_containers, node_programs
 from knarr.ctl.admin.kind.node_shell import find_node, run_on_node
 from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.rootless.isolation import require_namespaces
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -151,6 +152,7 @@ def _exec(cluster: LocalCluster, node: Node, request: Exec) -> int:
         return node_programs.run_ctl(cluster, node, "cri", *request.argv[1:])
     if request.argv[0] == "ctr":
         return node_programs.run_ctr(cluster, node, request.argv[1:])
+    require_namespaces(cluster.layout, "a command on a node")
     variables = {}
     for name, has_value, value in (text.partition("=") for text in request.values("e", "env")):
         if has_value or name in os.environ:
