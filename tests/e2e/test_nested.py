@@ -133,13 +133,12 @@ def test_a_user_follows_the_readme_in_a_container_without_privileges(host: Host)
         assert host.sh(who).startswith("999\n")
 
 
-def test_a_plain_container_runs_containers_and_a_control_plane_and_explains_why_no_pod_runs(host: Host) -> None:
+def test_a_plain_container_runs_containers_and_pods_with_ptrace(host: Host) -> None:
     with host.container() as printed:
-        until(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
-        assert "--privileged" in host.problems()["place-rights"]
-        script = README.replace("from-host python3", "from-host sleep")  # no pod runs, so a small base is enough
-        assert "Pending" in host.sh(f"{script}ctl wait --for=jsonpath={{.status.replicas}}=1 rc/kubia; ctl get pods")
-        host.sh("ctl container run --rm python:host sleep 0")
-        host.sh("""printf 'FROM python:host\\nRUN ["sleep", "0"]' | ctl image build -""")
+        until(lambda: "isolates containers with ptrace" in printed + host.ctl("container", "logs", "inner"))
+        assert not host.problems()
+        assert "You've hit kubia" in host.sh(f"{README}{CURL} localhost:8080")
+        host.sh("ctl container run --rm python:host python3 -c 0")
+        host.sh("""printf 'FROM python:host\\nRUN ["python3", "-c", "0"]' | ctl image build -""")
         host.sh("ctl up --hollow 1; ctl wait --for=create node/hollow-1; ctl status")
         assert "could not" not in host.sh("ctl down")
