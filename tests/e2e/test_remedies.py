@@ -185,7 +185,7 @@ def test_kit_creates_a_missing_snapshot_and_replaces_a_damaged_one(host):
 
 
 def test_kit_suggests_a_cluster_without_containers_to_a_user_without_privileges(host):
-    restricted = "setpriv --bounding-set=-sys_admin,-net_admin"
+    restricted = "KNARR_ISOLATION=namespaces setpriv --bounding-set=-sys_admin,-net_admin"
     message = host.run(f"{restricted} ctl test-cluster -- true", check=False).stderr
     [command] = re.findall(r"'(ctl test-cluster [^']*)'", message)
     host.run(f"{restricted} {command} -- ctl get nodes")

@@ -149,7 +149,7 @@ def test_the_demo_fails_if_containers_are_required(state_dir):
     ],
 )
 def test_up_fails_before_it_starts_anything_and_a_purge_still_works(state_dir, restriction, cause):
-    host = new_host(restriction)
+    host = new_host(f"{restriction}; export KNARR_ISOLATION=namespaces")
     result = ctl(host, state_dir, "up")
     assert (result.returncode, result.stdout) == (1, "") and cause in result.stderr
     assert ctl(host, state_dir, "down", "--purge").returncode == 0 and not state_dir.exists()

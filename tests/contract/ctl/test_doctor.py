@@ -77,5 +77,5 @@ def test_an_unprivileged_user_is_ready_and_every_check_runs(computer: Computer) 
 def test_each_broken_environment_gets_its_remedy(
     computer: Computer, setup: str, prefix: str, check: str, is_ready: bool, remedy: str
 ) -> None:
-    texts = findings(computer, setup, prefix)
+    texts = findings(computer, f"{setup}\nexport KNARR_ISOLATION=namespaces", prefix)  # ptrace works on most of them
     assert texts["ready"] == str(is_ready) and remedy in texts[check]

@@ -305,8 +305,11 @@ def test_a_new_cluster_records_its_name_and_avoids_the_ranges_and_ports_of_other
     monkeypatch.setattr(lifecycle.reservations, "offsets", list)
     monkeypatch.setattr(lifecycle, "node_address", lambda: PLAIN.node_ip)
     monkeypatch.setattr(lifecycle, "free_offset", lambda layout, offsets: offsets[0])
-    monkeypatch.setattr(lifecycle, "free_network", lambda networks, avoided: networks[0])
+    free_network = MagicMock(side_effect=lambda needed, networks, avoided: networks[0])
+    monkeypatch.setattr(lifecycle, "free_network", free_network)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.120.0.1")
     settings = lifecycle._place("a", Layout(parent), Plan(["vm"]), "/docker.sock")
+    assert "10.120.0.1" in map(str, free_network.call_args.kwargs["needed"])
     assert (settings.cluster_name, settings.docker_socket) == ("a", "/docker.sock")
     assert (settings.network, settings.port_offset) == (other.network + 1, lifecycle.PREFERRED_OFFSET)
 
