@@ -33,6 +33,10 @@ def _claim_keys(pod: core.Pod) -> list[str]:
     return [f"{pod.metadata.namespace}/{name}" for name in devices.claim_names(pod).values() if name]
 
 
+def _is_owned(claim: ResourceClaim, pod: core.Pod) -> bool:
+    return any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
+
+
 class ResourceClaimController(Controller):
     """Creates ResourceClaims for pods from templates, and releases claims that are no longer used."""
 
@@ -51,17 +55,30 @@ class ResourceClaimController(Controller):
         assert pod is not None
         if not pod.spec.resourceClaims:
             return
-        if new is not None and (devices.lacks_claims(new) or self._unreserved(new)):
+        if new is not None and (self._missing(new) or self._unreserved(new)):
             self.queue.add(POD + meta.key(new))
         if new is None or meta.pod_is_finished(new):
             for key in _claim_keys(pod):
                 self.queue.add(CLAIM + key)
 
     def _claim_changed(self, old: ResourceClaim | None, new: ResourceClaim | None) -> None:
+        claim = new if new is not None else old
+        assert claim is not None
         if new is not None:
             self.queue.add(CLAIM + meta.key(new))
-            for pod in self.pods.by_index("resource-claim", meta.key(new)):
-                self.queue.add(POD + meta.key(pod))
+        for pod in self.pods.by_index("resource-claim", meta.key(claim)):
+            self.queue.add(POD + meta.key(pod))
+
+    def _missing(self, pod: core.Pod) -> list[core.PodResourceClaim]:
+        """Return the pod's entries that need a claim from their template: the first one, or one for a deleted claim."""
+        names = devices.claim_names(pod)
+        missing = []
+        for entry in pod.spec.resourceClaims:
+            if entry.resourceClaimTemplateName and entry.name in names:
+                claim = self.claims.get(f"{pod.metadata.namespace}/{names[entry.name]}")
+                if claim is None or not _is_owned(claim, pod):
+                    missing.append(entry)
+        return missing
 
     def _unreserved(self, pod: core.Pod) -> list[ResourceClaim]:
         """Return the allocated claims of a pod that has a node, but has bypassed the scheduler's reservation."""
@@ -85,8 +102,7 @@ class ResourceClaimController(Controller):
         if key.startswith(POD):
             pod = self.pods.get(key.removeprefix(POD))
             if pod is not None and not meta.is_deleting(pod) and not meta.pod_is_finished(pod):
-                if devices.lacks_claims(pod):
-                    await self._create_claims(pod)
+                await self._create_claims(pod)
                 await self._reserve(pod)
             return
         claim = self.claims.get(key.removeprefix(CLAIM))
@@ -97,11 +113,12 @@ class ResourceClaimController(Controller):
             log.debug("claim was deleted meanwhile", extra={"claim": key})
 
     async def _create_claims(self, pod: core.Pod) -> None:
-        """Create the claims, and write their names to the pod's status."""
-        known = {name: claim_name for name, claim_name in devices.claim_names(pod).items() if claim_name}
-        for pod_claim in pod.spec.resourceClaims:
-            if pod_claim.resourceClaimTemplateName and pod_claim.name not in known:
-                known[pod_claim.name] = await self._claim(pod, pod_claim)
+        """Create the missing claims, and write their names to the pod's status."""
+        known = devices.claim_names(pod)
+        for pod_claim in self._missing(pod):
+            known[pod_claim.name] = await self._claim(pod, pod_claim)
+        if known == devices.claim_names(pod):
+            return
         templated = {entry.name for entry in pod.spec.resourceClaims if entry.resourceClaimTemplateName}
         statuses = [{"name": name, "resourceClaimName": known[name]} for name in known if name in templated]
         body = {"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": statuses}}
@@ -113,8 +130,7 @@ class ResourceClaimController(Controller):
         """Create the pod's ResourceClaim unless it already exists, and return the claim's name."""
         page = await self.client.list(ResourceClaim, pod.metadata.namespace)
         for claim in page.items:
-            is_owned = any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
-            if is_owned and claim.metadata.annotations.get(devices.POD_CLAIM) == pod_claim.name:
+            if _is_owned(claim, pod) and claim.metadata.annotations.get(devices.POD_CLAIM) == pod_claim.name:
                 return claim.metadata.name
         try:
             template = await self.client.get(

@@ -47,6 +47,13 @@ CONTROLLER = "kubernetes.io/job-controller"
 
 GENERATED_NAME_MAX = 58
 
+RESULT_WAIT_S = 2
+"""How long after a pod's deletion a Job that is about to succeed still waits for that pod's result.
+
+Kubernetes reacts to a change of a pod only after a second, so it counts a deleted pod that stops within that time.
+The other second is needed because the time of a deletion is rounded down.
+"""
+
 
 class Verdict(NamedTuple):
     """The outcome of a Job. ``type`` is the condition SuccessCriteriaMet or FailureTarget."""
@@ -100,7 +107,8 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
     delete = _pods_to_delete(job, tally) if settled else ()
     free = [pod for pod in releasable_pods(job, tally) if pod.metadata.uid not in held]
     create, wait_s = _pods_to_create(job, tally, predecessors, now) if settled and not delete else ((), None)
-    waits = [wait for wait in (wait_s, _deadline_left(job, now)) if wait is not None]
+    timers = wait_s, _deadline_left(job, now), _result_wait_left(job, tally, now)
+    waits = [wait for wait in timers if wait is not None]
     leniencies = list(_skipped_backoffs(job, free, create, predecessors, now)) if _desired_active(job, tally) else []
     free += filter(is_tracked, delete)
     return Actions(claimed, free, create, delete, status, min(waits, default=None), leniencies)
@@ -152,9 +160,18 @@ def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict |
         if _is_met(rule, tally.completed_indexes):
             return Verdict("SuccessCriteriaMet", "SuccessPolicy", f"Matched rules at index {index}")
     enough = tally.succeeded_total >= (spec.completions if spec.HasField("completions") else 1)
-    if enough and settled and not tally.active:
+    if enough and settled and not tally.active and _result_wait_left(job, tally, now) is None:
         return Verdict("SuccessCriteriaMet", "CompletionsReached", "Reached expected number of succeeded pods")
     return None
+
+
+def _result_wait_left(job: batch.Job, tally: Tally, now: float) -> float | None:
+    """Return for how many more seconds the Job waits for the results of deleted pods, or None if it does not wait."""
+    undecided = (pod.metadata for pod in tally.ending if is_tracked(pod) and not has_failed(job, pod))
+    deleted_at = (metadata.deletionTimestamp.seconds - metadata.deletionGracePeriodSeconds for metadata in undecided)
+    waits = (seconds + RESULT_WAIT_S - now for seconds in deleted_at)
+    # A longer wait means that the clock was set back.
+    return max((wait for wait in waits if 0 < wait <= RESULT_WAIT_S), default=None)
 
 
 def _restarts_too_often(job: batch.Job, tally: Tally) -> bool:

@@ -1,5 +1,7 @@
 """Details of single syncs in which the controllers follow kube-controller-manager."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from support.memory_client import NOW, environment
 from support.watch_caches import make
@@ -10,7 +12,7 @@ from knarr.control.api.storage.attachments import attachment_name, name_on_node
 from knarr.control.api.validation.devices import validate_claim_update
 from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.cleanup.garbage_collector import classify
-from knarr.control.controllers.devices.resource_claims import ResourceClaimController
+from knarr.control.controllers.devices.resource_claims import ResourceClaimController, claim_for
 from knarr.control.controllers.jobs import job_plan
 from knarr.control.controllers.nodes.lifecycle import NodeController, assess, evictions
 from knarr.control.controllers.storage import attachments
@@ -76,6 +78,29 @@ async def test_an_allocated_claim_is_reserved_for_a_pod_that_bypassed_the_schedu
     assert [user.name for user in claim.status.reservedFor] == users
 
 
+@pytest.mark.parametrize(("state", "is_replaced"), [("deleted", True), ("cached", False), ("not cached", False)])
+async def test_a_generated_claim_is_replaced_only_if_it_was_deleted(state, is_replaced):
+    spec = "spec: {resourceClaims: [{name: x, resourceClaimTemplateName: gpu}]}"
+    pod = make("pods", "a/web", f"{spec}, status: {{resourceClaimStatuses: [{{name: x, resourceClaimName: old}}]}}")
+    template = make("resourceclaimtemplates", "a/gpu")
+    claim = claim_for(pod, "x", template)
+    claim.metadata.name = "old"
+    cached = [pod, claim] if state == "cached" else [pod]
+    env = environment(*cached, stored=[pod, template] if state == "deleted" else [pod, template, claim])
+    env.client.patch = AsyncMock()
+    await ResourceClaimController(env).sync("pod a/web")
+    assert [entry.metadata.name != "old" for entry in env.client.all(type(claim))] == [is_replaced]
+    assert env.client.patch.called is is_replaced
+
+
+async def test_the_deletion_of_a_claim_wakes_its_pod():
+    pod = make("pods", "a/web", "spec: {resourceClaims: [{name: x, resourceClaimName: gpu}]}")
+    controller = ResourceClaimController(environment(pod))
+    controller.queue = Mock()
+    controller._claim_changed(make("resourceclaims", "a/gpu"), None)
+    controller.queue.add.assert_called_once_with("pod a/web")
+
+
 async def test_restoring_the_root_ca_keeps_the_labels():
     edited = make("configmaps", "a/kube-root-ca.crt", labels={"team": "a"})
     restored = await after_sync(lambda env: AccountController(env, "PEM"), "a", edited, make("namespaces", "a"))
@@ -97,6 +122,24 @@ def test_a_decided_job_does_not_wait_for_the_result_of_a_terminating_pod(outcome
     job.status.conditions.add(type=outcome, status="True")
     actions = job_plan.reconcile(job, [pod], True, NOW)
     assert (len(actions.status.uncountedTerminatedPods.failed), len(actions.free)) == (failed, freed)
+
+
+def test_a_job_counts_its_last_pod_only_if_the_pod_stops_right_after_its_deletion():
+    job, pod = job_with_terminating_pod()
+    job.status.succeeded = 1
+    job.spec.backoffLimit = 6
+    deleted_at = NOW - 30
+
+    def outcome(now):
+        actions = job_plan.reconcile(job, [pod], True, now)
+        conditions = [condition.type for condition in actions.status.conditions]
+        return conditions, len(actions.free), len(actions.status.uncountedTerminatedPods.failed)
+
+    assert outcome(deleted_at + 0.5) == ([], 0, 0)
+    assert job_plan.reconcile(job, [pod], True, deleted_at + 0.5).requeue_after_s == 1.5
+    assert outcome(deleted_at + 2) == outcome(deleted_at - 60) == (["SuccessCriteriaMet"], 1, 0)
+    pod.status.phase = "Failed"
+    assert outcome(deleted_at + 0.5) == (["SuccessCriteriaMet"], 0, 1)
 
 
 def test_a_job_that_is_being_deleted_still_counts_its_pods():
