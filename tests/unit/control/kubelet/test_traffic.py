@@ -23,7 +23,7 @@ def test_sockets_that_listen_are_found_and_connections_are_not() -> None:
         datagrams.bind(("127.0.0.2", 0))
         mapped.bind(("::ffff:127.0.0.3", 0))
         mapped.listen()
-        listening = {(entry.protocol, entry.address, entry.port) for entry in sockets(os.getpid())}
+        listening = {(entry.protocol, entry.address, entry.port) for entry in sockets({"pid": os.getpid()})}
         assert ("TCP", *server.getsockname()) in listening
         assert ("UDP", *datagrams.getsockname()) in listening
         assert ("TCP", "127.0.0.3", mapped.getsockname()[1]) in listening
