@@ -53,11 +53,16 @@ POD_DIFFERENCES = (
     "knarr keeps a container's previous log and `lastState` even after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
     "knarr does not probe a container that has just exited.",
+    "After a restart of the kubelet, a container still has to pass its startup probe. Kubernetes 1.37 can take the "
+    "container for started, in which case the comparison of that pod ends.",
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
     "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
     "knarr sets up a volume that only an ephemeral container uses when that container starts. Kubernetes tries "
     "it at once, and reports `FailedMount` even while the pod waits for another volume.",
     "Container statuses lack `allocatedResourcesStatus`.",
+    "The symbolic link to a projected token or certificate belongs to root, and only the file itself belongs to the "
+    "pod's user. If the link belonged to that user too, as in Kubernetes 1.37, `fs.protected_symlinks` would keep "
+    "knarr's kubelet from following it.",
     "If an optional ConfigMap or Secret is created while a pod is waiting, knarr fills its volume before a container "
     "starts. In Kubernetes, the volume may still be empty then.",
 )

@@ -268,7 +268,7 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (rf'(configmap|secret) "({NAME})" not found', _missing_config),
     (rf"couldn't find key (\S+) in (configmap|secret) {NAME}/({NAME})", _missing_key),
     (rf'volume "({NAME})".* non-existent (config|secret) key: ([-\w.]+)', _missing_volume_key),
-    (r"hostPath type check failed: (.*) is not a directory", _missing_directory),
+    (r"hostPath type check failed[:,] (.*?) is not a directory", _missing_directory),
     (r"hostPath (.*) cannot be created on the host", _denied_host_path),
     (rf"persistent volume {NAME}: (.*) is not on this node", _missing_volume_data),
 )

@@ -108,6 +108,8 @@ class PodWorker:
         self._resize_error = ""
         self._is_resized = False
         """Whether the pod has a resize for which the ResizeCompleted event is still outstanding."""
+        self._resize_stage = ""
+        """The stage of that resize that was last reported as an event: Started, Deferred or Infeasible."""
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
         self.admit_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
@@ -128,7 +130,9 @@ class PodWorker:
             return False
         if old is not None and affects_volumes(old, pod):
             self._executor.volumes.update_soon()
-            self._is_resized |= _resources_of(old) != _resources_of(pod)
+            if _resources_of(old) != _resources_of(pod):
+                self._is_resized = True
+                self._resize_stage = ""
             images = {spec.name: spec.image for spec in specs(old)}
             for spec in specs(pod):
                 if images.get(spec.name) != spec.image:  # the back-off after a failed pull belongs to the old image
@@ -427,8 +431,18 @@ class PodWorker:
             self._accept(pod)
 
     def _record_resize(self, pod: core.Pod, status: core.PodStatus) -> None:
-        is_pending = any(condition.type in RESIZE_CONDITIONS for condition in status.conditions)
-        if self._is_resized and pod is self.subject.pod and self.is_active and not is_pending:
+        """Record an event for each stage that the latest resize reaches. That of a finished pod never completes."""
+        if not self._is_resized or pod is not self.subject.pod:
+            return
+        refusal = meta.find_condition(status.conditions, "PodResizePending")
+        stage = "Started" if refusal is None else refusal.reason
+        if stage != self._resize_stage:
+            self._resize_stage = stage
+            if refusal is None:
+                self.subject.event("Normal", "ResizeStarted", "Pod resize started")
+            else:
+                self.subject.event("Warning", f"Resize{stage}", f"Pod resize {stage}: {refusal.message}")
+        if self.is_active and not any(condition.type in RESIZE_CONDITIONS for condition in status.conditions):
             self._is_resized = False
             self.subject.event("Normal", "ResizeCompleted", "Pod resize completed")
 

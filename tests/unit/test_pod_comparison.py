@@ -2,11 +2,14 @@
 
 import pytest
 from support.pod_twin.outcome import (
+    as_in_1_34,
     awaits_restart,
     is_excused,
     of_log,
     of_status,
     optional_volumes,
+    skips_startup_probe,
+    with_roots_token_links,
     without_early_files,
 )
 
@@ -52,6 +55,34 @@ def test_a_failed_probe_is_compared_only_if_it_has_output(output, is_compared):
     pod = {"metadata": {"generation": 1}, "spec": {}}
     found = of_status(pod, [event | {"message": f"Readiness probe failed: {output}"}])
     assert any(key.startswith("event") for key in found) is is_compared
+
+
+@pytest.mark.parametrize(
+    "cause", [": /a is not a file, it's a Socket", ", /a is not a file, unable to determine its type: absent"]
+)
+def test_version_1_34_lacks_only_the_explanations(cause):
+    ready = {"condition Ready": ["False", "PodFailed", None]}
+    ours = {"condition PodReadyToStartContainers": ["False", "PodSandboxNotReady", "no pod sandbox exists"]}
+    ours["event Normal ResizeStarted"] = True
+    assert as_in_1_34(ours | ready | {f"event hostPath type check failed{cause}": True}) == ready | {
+        "condition PodReadyToStartContainers": ["False", None, None],
+        "event hostPath type check failed: /a is not a file": True,
+    }
+
+
+@pytest.mark.parametrize(
+    ("command", "ours", "reference", "expected"),
+    [("absent", False, True, True), ("true", False, True, False), ("absent", True, False, False)],
+)
+def test_only_kubernetes_may_skip_a_startup_probe_that_cannot_pass(command, ours, reference, expected):
+    pod = {"spec": {"containers": [{"name": "web", "startupProbe": {"exec": {"command": [command]}}}]}}
+    assert skips_startup_probe(pod, {"web started": ours}, {"web started": reference}) is expected
+
+
+def test_only_the_user_of_the_link_to_a_token_is_ignored():
+    others = ["file '/v/a' -> '..data/a' symbolic link 777 5:6", "file /v/..TIME/token regular file 600 5:6"]
+    link = "file '/v/token' -> '..data/token' symbolic link 777"
+    assert with_roots_token_links([f"{link} 5:6", *others]) == [f"{link} 0:6", *others]
 
 
 def test_only_an_optional_source_of_a_new_object_may_be_filled_early():

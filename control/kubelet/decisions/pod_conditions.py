@@ -21,12 +21,7 @@ OWNED_CONDITIONS = (
 def set_conditions(observed: Observed, status: core.PodStatus) -> None:
     """Add the conditions to ``status``, which must already have its phase and its container statuses."""
     scheduled = core.PodCondition(type="PodScheduled", status="True")
-    sandbox = observed.runtime.sandbox
-    needs_address = not observed.pod.spec.hostNetwork and observed.pod.metadata.annotations.get(NETWORK) != NO_NETWORK
-    network = core.PodCondition(
-        type="PodReadyToStartContainers",
-        status=_bool(sandbox is not None and (bool(sandbox.ips) or not needs_address)),
-    )
+    network = _sandbox_condition(observed)
     initialized = _initialized_condition(observed, status)
     ready = _containers_ready(observed, status)
     pod_ready = core.PodCondition()
@@ -52,6 +47,21 @@ def _stamp(observed: Observed, condition: core.PodCondition) -> core.PodConditio
     if observed.pod.metadata.HasField("generation"):
         condition.observedGeneration = observed.pod.metadata.generation
     return with_transition_time(condition, observed.old.conditions, observed.now)
+
+
+def _sandbox_condition(observed: Observed) -> core.PodCondition:
+    condition = core.PodCondition(type="PodReadyToStartContainers", status="False", reason="PodSandboxNotReady")
+    sandbox = observed.runtime.sandbox
+    needs_address = not observed.pod.spec.hostNetwork and observed.pod.metadata.annotations.get(NETWORK) != NO_NETWORK
+    if not observed.runtime.sandboxes:
+        condition.message = "no pod sandbox exists"
+    elif sandbox is None:
+        condition.message = "pod sandbox is not ready"
+    elif needs_address and not sandbox.ips:
+        condition.message = "pod sandbox has no IP address"
+    else:
+        return core.PodCondition(type=condition.type, status="True")
+    return condition
 
 
 def _restarting_condition(observed: Observed, status: core.PodStatus) -> core.PodCondition:
@@ -143,7 +153,3 @@ def with_transition_time(
     else:
         condition.lastTransitionTime.CopyFrom(time_of(now))
     return condition
-
-
-def _bool(value: bool) -> str:
-    return "True" if value else "False"

@@ -99,7 +99,11 @@ def _has_content(data: Path, files: dict[str, File]) -> bool:
 
 
 def _link_names(path: Path, names: set[str]) -> None:
-    """Create the top-level symlinks into ``..data``, and remove obsolete symlinks."""
+    """Create the top-level symlinks into ``..data``, and remove obsolete symlinks.
+
+    Kubernetes gives the link to a token to the pod's user. Here it stays root's, because a volume in memory has the
+    sticky bit. With ``fs.protected_symlinks``, the kubelet could not follow another user's link to open a subPath.
+    """
     for name in names:
         if not os.path.lexists(path / name):
             (path / name).symlink_to(f"{DATA}/{name}")

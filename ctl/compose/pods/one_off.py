@@ -147,6 +147,8 @@ def _wait_until_started(pods: PodProject, name: str) -> Pod:
         has_failed = pod.status.phase == "Failed" or any(item.waiting.reason not in STARTING for item in states)
         if has_failed or time.monotonic() > deadline:
             messages = [item.waiting.message or item.terminated.message for item in states]
-            messages += [pod.status.message, *(condition.message for condition in pod.status.conditions)]
+            # The sandbox of every failed pod is stopped, so its condition would hide the real cause.
+            conditions = (item for item in pod.status.conditions if item.type != "PodReadyToStartContainers")
+            messages += [pod.status.message, *(condition.message for condition in conditions)]
             fail(f"the pod {name} did not start: {next(filter(None, messages), 'no node has run it')}")
         time.sleep(POLL_S)

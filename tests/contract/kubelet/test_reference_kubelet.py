@@ -65,7 +65,8 @@ async def comparison(shared_plane):
     ):
         await plane.until(is_ready)
         sides = Side("ours", "test-node", f"http://127.0.0.1:{port}"), Side("real", reference.NODE, kubelet.url)
-        yield Comparison(session, plane.server, sides, restart, directory / "host")
+        version = (await plane.client.get(core.Node, reference.NODE)).status.nodeInfo.kubeletVersion
+        yield Comparison(session, plane.server, sides, restart, directory / "host", version)
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(12, marks=pytest.mark.long)])
@@ -96,5 +97,6 @@ async def test_many_pods(comparison):
     cases = cases[: int(selection)] if selection.isdigit() else [c for c in cases if c.name in selection.split(",")]
     found = await comparison.run(cases, at_once=25, attempts=4)
     print(f"Kubernetes' own result varies for: {comparison.excused}")
+    print(f"Ended at a deliberate difference: {sorted(comparison.diverged)}")
     print(f"{len(found)} of {len(cases)} pods differ.\n{describe(found)}")
     assert len(found) <= len(cases) // 100

@@ -48,9 +48,13 @@ class Side:
 
 
 class Comparison:
-    """``sides``: knarr's kubelet and Kubernetes'. ``restart`` restarts both. ``directory`` is for host paths."""
+    """``sides``: knarr's kubelet and Kubernetes'. ``restart`` restarts both. ``directory`` is for host paths.
 
-    def __init__(self, session: aiohttp.ClientSession, server: str, sides, restart, directory: Path):
+    ``version`` is that of Kubernetes' kubelet, such as ``v1.34.3``.
+    """
+
+    def __init__(self, session: aiohttp.ClientSession, server: str, sides, restart, directory: Path, version: str):
+        self._is_1_34 = version.startswith("v1.34.")
         self._session = session
         self._server = server
         self._sides = sides
@@ -59,7 +63,10 @@ class Comparison:
         self._rounds = 0
         self._steps = defaultdict(list)
         self._created_late = defaultdict(list)
+        self._has_restarted = False
         self.excused = []
+        self.diverged = set()
+        """The names of the cases that have ended early at a deliberate difference."""
         self._pods = {}
         self._events = {}
         self._polled = asyncio.Condition()
@@ -91,6 +98,8 @@ class Comparison:
 
     async def _batch(self, cases, restarts):
         self._rounds += 1
+        self._has_restarted = False
+        self.diverged -= {case.name for case in cases}
         self._steps = defaultdict(list)
         self._created_late = defaultdict(list)
         self._namespace = f"twin{self._rounds}"
@@ -102,6 +111,7 @@ class Comparison:
             found = await self._each(cases, {}, self._start)
             if restarts:
                 await self._restart()
+                self._has_restarted = True
                 found = await self._each(cases, found, lambda case: self._agree(case, "the kubelet restarts"))
             return await self._each(cases, found, self._continue)
         finally:
@@ -139,6 +149,8 @@ class Comparison:
 
     async def _continue(self, case):
         for step in case.steps:
+            if case.name in self.diverged:
+                break
             before = await self._observe(case, has_logs=not step.deletes_pod)
             await self._apply(case, step)
             if lines := await self._agree(case, step.name, before, step.deletes_pod, self._awaits(case, step)):
@@ -174,6 +186,10 @@ class Comparison:
         while True:
             await self._next_poll()
             ours, reference = current = await self._observe(case, has_logs=not is_deleted)
+            if self._has_restarted and not self._is_1_34 and outcome.skips_startup_probe(case.pod, ours, reference):
+                self.diverged.add(case.name)
+                self._steps[case.name].append((reference, reference))
+                return []
             now = time.monotonic()
             if current != last:
                 last = current
@@ -200,6 +216,8 @@ class Comparison:
         """The outcome on each side. The logs are read only if all else is equal, since that takes CPU time."""
         pods = [self._pods.get(f"{case.name}-{side.name}") for side in self._sides]
         outcomes = [outcome.of_status(pod, self._events[pod["metadata"]["uid"]]) if pod else {} for pod in pods]
+        if self._is_1_34:
+            outcomes[0] = outcome.as_in_1_34(outcomes[0])
         if has_logs and all(pods) and not outcome.differences(*outcomes):
             for side, pod, found in zip(self._sides, pods, outcomes, strict=True):
                 for name in found["order"]:
@@ -221,7 +239,8 @@ class Comparison:
         url = f"{side.url}/containerLogs/{self._namespace}/{pod['metadata']['name']}/{container}?previous={previous}"
         try:
             async with self._session.get(url, ssl=False) as response:
-                return outcome.of_log((await response.read()).decode(errors="replace"))
+                lines = outcome.of_log((await response.read()).decode(errors="replace"))
+                return lines if side is self._sides[0] else outcome.with_roots_token_links(lines)
         except aiohttp.ClientError as err:  # the kubelet is restarting
             return [f"{side.name}: {type(err).__name__}"]
 

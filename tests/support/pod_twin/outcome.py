@@ -25,6 +25,8 @@ REMOVED_LOG = re.compile("unable to retrieve container logs|previous terminated 
 EVENTS_MAX = 24
 """After about so many events of one type for a pod, Kubernetes' kubelet drops the others."""
 INTERNAL_ANNOTATION = re.compile(r":kubernetes\.io/config\.(seen|source)=")
+HOST_PATH_CAUSE = re.compile(r"type check failed[:,] (\S+ is not a [a-z ]+), (it's a|unable to determine its type:) .*")
+TOKEN_LINK = re.compile(r"( -> '\.\.data/token' symbolic link 777 )\d+:")
 LINES_MAX = 6
 CAUSED_BY_LOAD = re.compile(
     r"failed to sync \w+ cache|not registered"
@@ -135,6 +137,37 @@ def of_log(text):
     lines = [line for line in normalize(text).splitlines() if not INTERNAL_ANNOTATION.search(line)]
     # Kubernetes lists the options in random order.
     return sorted(" ".join(sorted(line.split())) if "resolv.conf:options" in line else line for line in lines)
+
+
+def as_in_1_34(ours):
+    """Return knarr's outcome without the explanations and the event that Kubernetes' kubelet 1.34 lacks."""
+    found = {}
+    for key, value in ours.items():
+        if key == "condition PodReadyToStartContainers" and value[:2] == ["False", "PodSandboxNotReady"]:
+            found[key] = ["False", None, None]
+        elif key != "event Normal ResizeStarted":
+            found[HOST_PATH_CAUSE.sub(r"type check failed: \1", key)] = value
+    return found
+
+
+def skips_startup_probe(pod, ours, reference):
+    """Whether only Kubernetes takes a container for started, although its startup probe can never pass.
+
+    This is a deliberate difference. Kubernetes 1.37 does that after a restart of its kubelet, because it computes the
+    first status before it has registered the probes, and then keeps the result. The generator uses the word "absent" in
+    the commands, ports and paths of probes that cannot pass.
+    """
+    specs = (*pod["spec"].get("initContainers", []), *pod["spec"]["containers"])
+    keys = (f"{spec['name']} started" for spec in specs if "absent" in str(spec.get("startupProbe")))
+    return any(reference.get(key) is True and ours.get(key) is False for key in keys)
+
+
+def with_roots_token_links(reference):
+    """Return the lines of Kubernetes' log, with root as the owner of each link to a token.
+
+    This is a deliberate difference. Kubernetes 1.37 gives such a link to the pod's user, but knarr does not.
+    """
+    return [TOKEN_LINK.sub(r"\g<1>0:", line) for line in reference]
 
 
 def without_early_files(ours, reference, mounts, volumes):

@@ -38,6 +38,19 @@ def test_a_sandbox_needs_an_address_only_if_the_pod_has_a_network(
     assert condition(status, "PodReadyToStartContainers").status == expected
 
 
+def test_a_pod_that_cannot_start_containers_says_what_its_sandbox_lacks(
+    pod: Any, state: Any, sandbox: Any, now: float
+) -> None:
+    def cause(*sandboxes: Any) -> tuple[str, str]:
+        found = condition(pod_status(pod(), state(*sandboxes), EMPTY_VIEW, now), "PodReadyToStartContainers")
+        return found.reason, found.message
+
+    assert cause() == ("PodSandboxNotReady", "no pod sandbox exists")
+    assert cause(replace(sandbox(), ready=False)) == ("PodSandboxNotReady", "pod sandbox is not ready")
+    assert cause(replace(sandbox(), ips=())) == ("PodSandboxNotReady", "pod sandbox has no IP address")
+    assert cause(sandbox()) == ("", "")
+
+
 def test_claim_statuses_written_by_a_controller_are_preserved(pod: Any, state: Any, now: float) -> None:
     web = pod()
     web.status.resourceClaimStatuses.add(name="gpu", resourceClaimName="web-gpu-1")

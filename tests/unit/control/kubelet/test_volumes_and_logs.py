@@ -178,6 +178,25 @@ def test_volumes_that_cannot_be_set_up_report_the_reason(tmp_path: Path, pod: An
             mount(Volumes(tmp_path), pod(volumes=[{"name": "v", **volume}]), Sources())
 
 
+@pytest.mark.parametrize(
+    ("name", "kind", "message"),
+    [
+        ("file", "DirectoryOrCreate", ": {0} is not a directory, it's a File"),
+        ("", "Socket", ": {0} is not a socket file, it's a Directory"),
+        ("absent", "File", ', {0} is not a file, unable to determine its type: path "{0}" does not exist'),
+        ("file/below", "File", ", {0} is not a file, unable to determine its type: Not a directory"),
+        ("pipe", "File", ", {0} is not a file, unable to determine its type: it is not a file, directory, socket"),
+    ],
+)
+def test_a_host_path_of_another_type_is_described(tmp_path: Path, pod: Any, name: str, kind: str, message: str) -> None:
+    (tmp_path / "file").touch()
+    os.mkfifo(tmp_path / "pipe")
+    web = pod(volumes=[{"name": "v", "hostPath": {"path": str(tmp_path / name), "type": kind}}])
+    with pytest.raises(ConfigError) as error:
+        mount(Volumes(tmp_path / "pods"), web, Sources())
+    assert f"hostPath type check failed{message.format(tmp_path / name)}" in str(error.value)
+
+
 def test_a_cgroup_that_the_runtime_removes_concurrently_is_tolerated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.shared_state import PodState
 from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.control.kubelet.worker import PodWorker
+from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def test_the_pod_directory_is_removed_last_so_that_a_restarted_kubelet_can_resume_cleanup(tmp_path: Path) -> None:
@@ -69,6 +70,35 @@ def test_changing_the_image_resets_the_pull_backoff(pod: Any) -> None:
         worker._fail(name, "ErrImagePull", "not found", 300.0)
     worker.update(pod({"name": "a", "image": "right:1"}, "b"))
     assert [*worker._failures] == ["b"]
+
+
+def test_each_stage_of_a_resize_is_recorded_once(pod: Any, monkeypatch: Any) -> None:
+    worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
+    events = []
+    monkeypatch.setattr(worker.subject, "event", lambda kind, reason, message: events.append(f"{kind} {reason}"))
+
+    def report(*conditions: dict[str, str]) -> list[str]:
+        events.clear()
+        worker._record_resize(worker.subject.pod, core.PodStatus(conditions=conditions))
+        return events
+
+    def request(cpu: str) -> None:
+        worker.update(pod({"name": "main", "resources": {"requests": {"cpu": cpu}}}))
+
+    deferred = {"type": "PodResizePending", "reason": "Deferred"}
+    request("1")
+    assert report() == []
+    request("2")
+    assert report(deferred) == ["Warning ResizeDeferred"]
+    assert report(deferred) == []
+    assert report({"type": "PodResizeInProgress"}) == ["Normal ResizeStarted"]
+    assert report() == ["Normal ResizeCompleted"]
+    assert report() == []
+    request("3")
+    assert report() == ["Normal ResizeStarted", "Normal ResizeCompleted"]
+    request("4")
+    worker.subject.pod.status.phase = "Succeeded"
+    assert report() == ["Normal ResizeStarted"]
 
 
 async def test_a_container_that_exits_during_the_observation_is_not_in_backoff(

@@ -113,6 +113,15 @@ def test_a_dependency_that_exited_with_0_is_not_healthy(converted, condition):
         wait_for(pods, "db", f"service_{condition}", timeout_s=0)
 
 
+def test_a_failed_one_off_pod_is_not_explained_by_its_stopped_sandbox(monkeypatch):
+    pod = Pod(status={"phase": "Failed", "containerStatuses": [{"name": "db"}]}, spec={"containers": [{"name": "db"}]})
+    pod.status.conditions.add(type="PodReadyToStartContainers", message="pod sandbox is not ready")
+    pod.status.conditions.add(type="Initialized", message="containers with incomplete status: [init]")
+    monkeypatch.setattr(one_off, "run_blocking", lambda request: pod)
+    with pytest.raises(CtlError, match="did not start: containers with incomplete status"):
+        one_off._wait_until_started(MagicMock(), "db-run")
+
+
 def test_a_one_off_pod_shares_only_the_named_volumes(converted):
     workload, *others = converted("volumes: ['data:/data', './conf:/conf:ro', /anonymous]")
     add_claim(workload, "/anonymous")
