@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import pytest
+from support import gateway_api, releases
 from support.rootless_host import ADDRESS, FAR, ROUTER, USER, Computer
 from support.waiting import until
 
@@ -238,6 +239,18 @@ def test_an_ingress_and_a_forwarded_port_lead_to_the_pod(host):
             forward.terminate()
 
 
+def test_a_gateway_leads_to_the_pod(host):
+    def apply(*items):
+        return host.run("kubectl", "apply", "-f-", input="\n".join(map(json.dumps, items)), check=False).returncode == 0
+
+    assert apply(*gateway_api.crds())
+    route = gateway_api.route("web", {"backendRefs": [gateway_api.backend("web", 8080)]})
+    until(lambda: apply(gateway_api.gateway(gateway_api.listener(port=8088)), route))
+    address = until(lambda: host.field("gateway/main", ".status.addresses[*].value"))
+    until(lambda: host.ask("client", f"tcp:{address}:8088") == [f"web {host.ip['client']}"])
+    until(lambda: host.ask_with(host.as_user, "tcp:127.0.0.1:8088") == ["web 127.0.0.1"])
+
+
 def test_a_policy_holds_on_every_path_and_cuts_open_connections(host):
     paths = [*both(f"{host.ip['web']}:80"), *both("web:8080"), f"tcp:{ADDRESS}:30080", f"tcp:{ADDRESS}:8081"]
     command = [*host.as_user, "kubectl", "exec", "-i", "remote", "--", "python3", "-c", STREAM, host.ip["web"]]
@@ -297,3 +310,27 @@ def test_no_address_of_the_cluster_leads_to_the_outer_one(host):
     assert "Connection refused" in until(lambda: host.run(*create, check=False).stderr)
     reached = {line.split()[1] for line in host.outer_log.read_text().splitlines()[1:]}
     assert reached <= {OUTER_API, FAR}
+
+
+def test_a_running_container_of_the_previous_release_joins_the_new_cluster():
+    """Its tracer keeps running the old code, and shares the table of addresses with the new components."""
+    with Host(has_ids=False, isolation="ptrace") as host:
+        old = "env", f"PYTHONPATH={releases.unpack(releases.PREVIOUS, host.home / 'release')}", "ctl"
+        server = "--name=old", "--pull=never", "--publish=8080:80", "box", "python3", "-c", SERVER, "old"
+        try:
+            host.run(*old, "image", "from-host", "python3", "--tag=box")
+            host.run(*old, "container", "run", "--detach", *server)
+            ip = host.run(
+                *old, "container", "inspect", "-f{{.NetworkSettings.Networks.bridge.IPAddress}}", "old"
+            ).stdout.strip()
+            host.ctl("up")
+            host.create_pod("new", host.field("nodes", ".items[0].metadata.name"))
+            host.kubectl("wait", "--for=condition=Ready", "--timeout=200s", "pod/new")
+            new_ip = host.field("pod/new", ".status.podIP")
+            until(lambda: host.ask("new", f"tcp:{ip}:80") == [f"old {new_ip}"])
+            ask = "container", "exec", "old", "python3", "-c", CLIENT, f"tcp:{new_ip}:80"
+            until(lambda: host.ctl(*ask) == f"new {ip}\n")
+            assert host.ask_with(host.as_user, "tcp:127.0.0.1:8080")[0].startswith("old")
+            host.ctl("container", "rm", "--force", "old")
+        finally:
+            host.ctl("down", "--purge")

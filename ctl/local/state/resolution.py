@@ -98,7 +98,9 @@ def _with_isolation(layout: Layout, settings: Settings) -> Settings:
 def needs_namespaces(layout: Layout) -> bool:
     """Return whether a cluster has run its pods with namespaces when it was last up. Raises LocalClusterError."""
     settings, is_stored = _stored_or_default(layout)
-    return is_stored and settings.has_node and not settings.uses_ptrace and layout.config.exists()
+    # Root's cluster loses its node while the host allows no isolation, but the kubelet's directory remains.
+    has_had_node = settings.has_node or (layout.kubelet / "pods").exists()
+    return is_stored and has_had_node and not settings.uses_ptrace and layout.config.exists()
 
 
 def _stored_or_default(layout: Layout) -> tuple[Settings, bool]:

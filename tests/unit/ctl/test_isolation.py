@@ -163,6 +163,13 @@ def test_root_without_capabilities_gets_a_node_unless_ptrace_is_forbidden_too(ro
     assert settings.has_node is settings.uses_ptrace is isolation.runs_pods_with_ptrace(layout) is has_node
 
 
+def test_a_start_without_a_node_does_not_make_a_cluster_forget_its_namespaces(root, layout):
+    has_been_up(layout, has_node=False)
+    (layout.kubelet / "pods").mkdir(parents=True)
+    with pytest.raises(LocalClusterError, match="has run its pods with namespaces"):
+        settings_of_up(layout)
+
+
 def test_a_cluster_that_had_no_node_gets_one_with_ptrace(host, layout):
     has_been_up(layout, has_node=False)
     assert (settings := settings_of_up(layout)).has_node and settings.uses_ptrace
