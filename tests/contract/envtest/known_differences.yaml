@@ -42,7 +42,8 @@ controllers:
 
 # test_controller_histories.py reports "FAMILY: OBJECT FIELD: knarr ..., Kubernetes ... [MESSAGE]", with the messages of
 # the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
-# An entry with "when" applies only while that pattern matches the JSON of knarr's objects.
+# An entry with "when" applies only while that pattern matches the JSON of knarr's objects, and one with "after"
+# only if that pattern matches the history's last request.
 histories:
 - match: 'persistentvolumeclaims/\S+ status conditions(: knarr \{"Unused": \{[^{}]*\}\}| Unused: knarr .*), Kubernetes null'
   reason: Before 1.37, the condition Unused of a claim needs a feature gate.
@@ -69,6 +70,11 @@ histories:
 - match: 'resourceclaims/\S+ metadata ownerReferences 0 blockOwnerDeletion: knarr null, Kubernetes true'
   reason: Before 1.35, a pod's generated claim blocks the pod's deletion.
   versions: ['1.34']
+- match: '^pod_claims: resourceclaims/\S+-gpu-SUFFIX: knarr \{.*, Kubernetes null$'
+  reason: Version 1.34 does not always replace a pod's generated claim when it is deleted.
+  versions: ['1.34']
+  after: '^DELETE resourceclaims/\S+-gpu-'
+  diverges: true
 - match: 'kube-root-ca.crt metadata annotations kubernetes.io/description: knarr null'
   reason: The ConfigMap with the root CA has no description.
 - match: 'status terminatingReplicas: knarr \d+, Kubernetes null'

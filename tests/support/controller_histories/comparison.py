@@ -115,7 +115,8 @@ class Comparison:
             if compared_at != changed_at:
                 compared_at = changed_at
                 state = json.dumps(sides[0].snapshot())
-                entries = {line: self._entry_for(line, state) for line in _compare(sides, family)}
+                request = attempt.requests[-1]
+                entries = {line: self._entry_for(line, state, request) for line in _compare(sides, family)}
                 listed = [entry for entry in entries.values() if entry]
                 attempt.diverged = any(entry.get("diverges") for entry in listed)
                 attempt.unlisted = [line for line, entry in entries.items() if not entry and not attempt.diverged]
@@ -125,9 +126,13 @@ class Comparison:
         attempt.reasons |= {entry["reason"] for entry in listed}
         return attempt.agrees
 
-    def _entry_for(self, line: str, state: str) -> dict | None:
-        """Return the listed difference that covers ``line``. ``state`` is the JSON of knarr's objects."""
-        matching = (entry for entry in self._known if re.search(entry["match"], line))
+    def _entry_for(self, line: str, state: str, request: str) -> dict | None:
+        """Return the listed difference that covers ``line``.
+
+        ``state`` is the JSON of knarr's objects, and ``request`` is the history's last request.
+        """
+        applicable = (entry for entry in self._known if re.search(entry.get("after", ""), request))
+        matching = (entry for entry in applicable if re.search(entry["match"], line))
         return next((entry for entry in matching if re.search(entry.get("when", ""), state)), None)
 
 
