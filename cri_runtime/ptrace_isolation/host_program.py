@@ -15,9 +15,9 @@ from knarr.cri_runtime.linux import bpf, ptrace
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.ptrace_isolation import loader
 from knarr.cri_runtime.ptrace_isolation.injection import InjectingTracer
+from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.server import PR_SET_PTRACER
-from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
 from knarr.cri_runtime.ptrace_isolation.unix_names import HostUnixNames
 from knarr.cri_runtime.syscalls import table
 from knarr.cri_runtime.syscalls.filters import rules_for
@@ -59,7 +59,7 @@ def _trace(pid: int, scratch: int, address_table: str, channel: socket.socket) -
     os.setsid()
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
     threads = Threads(Peers(os.devnull))
-    sockets = RoutedSockets(Network("", address_table), HostUnixNames(), b"")
+    sockets = MessagingSockets(Network("", address_table), HostUnixNames(), b"")
     # The kernel checks all permissions, so the handlers must check none.
     credentials = Credentials(0, 0, ()).changed(effective=ALL_CAPABILITIES)
     thread = Thread(pid, credentials, Container(None, None, None, sockets, is_native=True), threads)  # type: ignore[arg-type]

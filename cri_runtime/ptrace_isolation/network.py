@@ -49,18 +49,9 @@ class Socket:
     """The addresses and options of one socket, as the container sees them."""
 
     __slots__ = (
-        *(
-            "destination",
-            "hosts",
-            "inode",
-            "is_bind_deferred",
-            "is_silenced",
-            "is_v6_only",
-            "link",
-            "listens_since",
-            "local",
-        ),
-        *("on_host", "options", "peer", "real_port", "recipients", "senders", "source", "target", "type"),
+        *("destination", "has_carriers", "hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link"),
+        *("listens_since", "local", "on_host", "options", "peer", "real_port", "recipients", "requests", "senders"),
+        *("source", "target", "type"),
     )
 
     def __init__(self, inode: int) -> None:
@@ -96,6 +87,10 @@ class Socket:
         """Maps the real address of each server to which a UDP socket has recently sent to the address that it used."""
         self.hosts: list[Endpoint] = []
         """The addresses on the host to which a bound UDP socket has recently sent. Their replies are accepted."""
+        self.requests: frozenset[tuple[int, int]] = frozenset()
+        """The options with which the container has asked for ancillary data (see ``ancillary.py``)."""
+        self.has_carriers = False
+        """Whether the tracer has turned on the options that carry that data."""
         self.options: bytes | None = None
         """The value that the tracer has given to IP_OPTIONS."""
 

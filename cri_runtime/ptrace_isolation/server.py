@@ -15,12 +15,12 @@ from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.loader import SCRATCH_CALL
+from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
-from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
 from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
 from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
@@ -89,7 +89,7 @@ class _Served:
         self._tracer = ContainerTracer(self._threads, paths, listings, processes)
         originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
         self._files = UnionFiles(paths, listings, originals, ProcViews(paths, sysctls, processes, network, unix))
-        sockets = RoutedSockets(network, unix, self._netlink.address if self._netlink else b"")
+        sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"")
         self._container = Container(paths, self._files, processes, sockets, is_native=False)
 
     def run(self, sock: socket.socket) -> None:

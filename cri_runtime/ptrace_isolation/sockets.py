@@ -4,10 +4,9 @@ import errno
 import os
 import socket
 import stat
-import struct
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 from knarr.cri_runtime.ptrace_isolation import interfaces, netlink
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
@@ -16,9 +15,7 @@ from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     INET,
     INET6,
-    MESSAGE_BYTES,
     call_with,
-    count_one,
     get_option,
     pack,
     parse,
@@ -38,9 +35,7 @@ from knarr.cri_runtime.syscalls.handlers.sockets import (
     LENGTH,
     PEER,
     UNIX,
-    find_socket,
     path_in,
-    read_address,
 )
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.peers import CLIENT, SERVER
@@ -53,17 +48,14 @@ from knarr.network.loopback import accounts, addresses
 from knarr.network.loopback.addresses import LOCALHOST, Endpoint
 from knarr.network.loopback.cluster import REFUSED
 
-_NAME = struct.Struct("=QI")
-"""The first two fields of ``struct msghdr``: a pointer to a socket address, and the length of that socket address."""
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
 _HOSTS_MAX = 32
 _SOCKET_TYPE, _SO_REUSEPORT = 0xF, 15
-_MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
 
 
 class RoutedSockets:
-    """Implements the protocol ``Sockets`` on the host's loopback addresses."""
+    """Implements the protocol ``Sockets`` on the host's loopback addresses, together with ``messages.py``."""
 
     def __init__(self, network: Network, unix: UnixNames, netlink_address: bytes) -> None:
         self._network = network
@@ -139,7 +131,7 @@ class RoutedSockets:
         if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host) and not sender:
             known.recipients.pop(on_host, None)
             if not is_local(endpoint[0]):  # the reply must seem to come from there, which may be a Service's address
-                _remember(known.recipients, on_host, endpoint)
+                remember(known.recipients, on_host, endpoint)
         if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host):
             yield from self._learn_port(thread, fd, known)
             on_host = network.find_client(on_host, endpoint[1]) or on_host
@@ -175,7 +167,7 @@ class RoutedSockets:
             known.options = self._network.password if is_private else b""
             yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, known.options)
         if known.type == socket.SOCK_DGRAM and on_host:
-            _remember(known.recipients, on_host, endpoint)
+            remember(known.recipients, on_host, endpoint)
         return pack(data, *on_host) if on_host else data
 
     def _learn_port(self, thread: Thread, fd: int, known: Socket) -> Injection[None]:
@@ -308,8 +300,8 @@ class RoutedSockets:
             report(thread, accepted.peer or self._shown(data), address, size)
         return result
 
-    def set_v6_only(self, thread: Thread, fd: int, _level: int, _option: int, address: int, *_: int) -> int | None:
-        """Handle setsockopt(2) for IPV6_V6ONLY by remembering the value, without setting it on the real socket.
+    def _set_v6_only(self, thread: Thread, fd: int, address: int) -> int | None:
+        """Handle IPV6_V6ONLY by remembering the value, without setting it on the real socket.
 
         The real socket must still be able to use IPv4, because the tracer binds it to an IPv4 address on the host.
         """
@@ -412,89 +404,9 @@ class RoutedSockets:
         require(not (compat.IS_GVISOR and PEER.unpack(real)[0] == thread.identity.pid), errno.ENOPROTOOPT)
         return answer(real, role)
 
-    def _recipient(self, thread: Thread, fd: int, stack: ExitStack, data: bytes, flags: int) -> Injection[bytes]:
-        """Translate the address of a send call, and prepare the socket if the call also connects or binds it."""
-        network = self._network
-        if self._is_netlink(thread, fd, data):
-            return b""  # the real socket is connected
-        data = yield from with_family(thread, fd, data)
-        if network.is_host or not parse(data):
-            return (yield from self._destination(thread, fd, stack, data, find_socket(thread, data)))
-        known = self._known(thread, fd)
-        kind = yield from type_of(thread, fd, known)
-        if kind == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
-            # The kernel would bind the socket to all of the host's addresses, where other hosts could send to it.
-            name = yield from real_name(thread, fd)
-            if (local := parse(name)) and not local[1]:
-                yield from self._bind(thread, fd, known, name, *local)
-        translated = yield from self._destination(thread, fd, stack, data, None)
-        if kind == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
-            yield from self._prepare_connection(thread, fd, known, data, translated)
-        return translated
 
-    def sendto(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
-        with ExitStack() as stack:
-            data = yield from self._recipient(thread, fd, stack, read_address(thread, address, size), flags)
-            return (yield "sendto", fd, buffer, length, flags, thread.scratch.put(data), len(data))
-
-    def sendmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
-        header = memory.read(thread.tid, message, MESSAGE_BYTES)
-        return self._send(thread, fd, header, flags) if all(_NAME.unpack_from(header)) else None
-
-    def _send(self, thread: Thread, fd: int, header: bytes, flags: int) -> Steps:
-        with ExitStack() as stack:
-            if all(name := _NAME.unpack_from(header)):
-                data = yield from self._recipient(thread, fd, stack, read_address(thread, *name), flags)
-                header = _NAME.pack(thread.scratch.put(data), len(data)) + header[_NAME.size :]
-            return (yield "sendmsg", fd, thread.scratch.put(header), flags)
-
-    def sendmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-        """Handle sendmmsg(2) by sending only the first message. Callers must already expect a partial send."""
-        if not count & INT:
-            return 0
-        result = yield from self._send(thread, fd, memory.read(thread.tid, messages, MESSAGE_BYTES), flags)
-        return count_one(thread, messages, result)
-
-    def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
-        (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))
-        if (result := (yield "recvfrom", fd, buffer, length, flags, address, size)) >= 0:
-            self._correct_sender(thread, fd, address, room, size)
-        return result
-
-    def recvmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
-        return self._receive(thread, fd, message, flags) if any(memory.read(thread.tid, message, 8)) else None
-
-    def _receive(self, thread: Thread, fd: int, message: int, flags: int) -> Steps:
-        address, room = _NAME.unpack(memory.read(thread.tid, message, _NAME.size))
-        if (result := (yield "recvmsg", fd, message, flags)) >= 0 and address:
-            self._correct_sender(thread, fd, address, room, message + _NAME.size - LENGTH.size)
-        return result
-
-    def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-        """Handle recvmmsg(2) by receiving only one message."""
-        if not count & INT:
-            return 0
-        return count_one(thread, messages, (yield from self._receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))
-
-    def _correct_sender(self, thread: Thread, fd: int, address: int, room: int, size: int) -> None:
-        """Translate the sender's address in a buffer of ``room`` bytes. ``size`` points to its real length."""
-        with suppress(OSError):  # the data has been received, so the call must not fail
-            data = memory.read(
-                thread.tid, address, min(room, *LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size)))
-            )
-            if not (parse(data) or data.startswith(UNIX)):
-                return
-            known = self._known(thread, fd)
-            recipient = known.recipients.get(parse(data) or REFUSED)
-            shown = known.peer or (pack(data, *recipient) if recipient else self._shown(data, is_sender=True))
-            if parse(data) and not (known.peer or recipient or self._network.is_host):
-                _remember(known.senders, shown, data)
-            if shown != data:
-                memory.write(thread.tid, address, shown[:room])
-                memory.write(thread.tid, size, LENGTH.pack(len(shown)))
-
-
-def _remember[K, V](recent: dict[K, V], key: K, value: V) -> None:
+def remember[K, V](recent: dict[K, V], key: K, value: V) -> None:
+    """Add an entry to a socket's table of recent peers, and drop the oldest entry if the table is full."""
     recent.pop(key, None)
     recent[key] = value
     if len(recent) > _SENDERS_MAX:

@@ -33,6 +33,11 @@ _UNTRACEABLE_CLONES = 0x7E820000
 _IPC_RMID, _F_SETOWN, _IPV6_V6ONLY, _PROT_EXEC, _MAP_ANONYMOUS, _SOCKET_TYPE = 0, 8, 26, 4, 0x20, 0xF
 _LOCKING = 5, 6, 7, 36, 37, 38, 1024
 """The commands of fcntl(2) for record locks, open file description locks and leases."""
+_ANCILLARY_OPTIONS = {socket.SOL_SOCKET: [16], socket.IPPROTO_IP: [8, 12, 13], socket.IPPROTO_IPV6: [49, 51, 66]}
+"""The socket options that ask for credentials, a datagram's destination, its hop limit or its traffic class."""
+_ANCILLARY_REQUESTS = [
+    ((1, level, INT), (2, option, INT)) for level, options in _ANCILLARY_OPTIONS.items() for option in options
+]
 _V6_ONLY = (1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT)
 
 
@@ -256,7 +261,7 @@ WITH_PTRACE = _ALWAYS | _calls(
         "accept": method("sockets.accept"),
         "getsockname": method("sockets.report_name", "getsockname"),
         "getpeername": method("sockets.report_name", "getpeername"),
-        "setsockopt": Call(method("sockets.set_v6_only"), [_V6_ONLY]),
+        "setsockopt": Call(method("sockets.set_option"), [_V6_ONLY, *_ANCILLARY_REQUESTS]),
         "getsockopt": _also_when("getsockopt", _V6_ONLY),
         "socket": _also_when("socket", ((0, AF_NETLINK, INT), (2, 0, INT))),
         "ioctl": Call(method("sockets.control"), _one_of(1, 0x8900, mask=0xFFFFFF00)),

@@ -392,6 +392,43 @@ for address in [("{ip_of(server)}", 80), ("{GATEWAY}", 5000)] * 2:
     assert execute(node.serve("client"), "python", "-Sc", script).split() == ["server", "host"] * 2
 
 
+ANCILLARY = """
+import os, socket, struct
+def exchange(family, bound, target, options, control=(), room=256):
+    with socket.socket(family, socket.SOCK_DGRAM) as server, socket.socket(family, socket.SOCK_DGRAM) as client:
+        for option in options:
+            server.setsockopt(*option, 1)
+        server.bind((bound, 0))
+        client.sendmsg([b"?"], control, 0, (target, server.getsockname()[1]))
+        _, received, flags, sender = server.recvmsg(9, room)
+        print(received, flags, sender[0])
+        server.sendmsg([b"!"], received if room == 256 else [], 0, sender)
+        print(client.recvmsg(9, 256)[:3])
+v6, hops = [(41, 49), (41, 51), (41, 66)], [(41, 52, struct.pack("i", 7)), (41, 67, struct.pack("i", 32))]
+for room in (256, 70, 58, 40, 17, 8, 0):
+    exchange(socket.AF_INET6, "::1", "::1", v6, hops, room)
+exchange(socket.AF_INET6, "::", "::1", v6[1:])
+exchange(socket.AF_INET6, "::ffff:127.0.0.1", "::ffff:127.0.0.1", v6)
+exchange(socket.AF_INET, "127.0.0.1", "127.0.0.1", [(0, 8), (0, 12)])
+os.setgid(6), os.setuid(5)
+one, other = socket.socketpair()
+other.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+for uid in (None, 5, 0):
+    try:
+        one.sendmsg([b"?"], [(1, 2, struct.pack("3i", os.getpid(), uid, 6))] if uid is not None else [])
+        pid, *ids = struct.unpack("3i", other.recvmsg(9, 99)[1][0][2])
+        print(pid == os.getpid(), ids)
+    except OSError as err:
+        print(err)
+"""
+
+
+def test_ancillary_data_is_that_of_the_kernel(node: Node) -> None:
+    native = ["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "-", sys.executable, "-Sc", ANCILLARY]
+    expected = subprocess.run(native, capture_output=True, text=True, check=True).stdout
+    assert execute(node.serve("it"), "python", "-Sc", ANCILLARY).splitlines() == expected.splitlines()
+
+
 def test_ipv6_sockets(node: Node) -> None:
     endpoints = "tcp :: 80", "tcp6 :: 81", "tcp 0.0.0.0 82", "tcp6 :: 82", "tcp ::1 83"
     server = node.serve("it", *endpoints, ports={f"{port}/tcp": 7000 + port for port in range(80, 84)})

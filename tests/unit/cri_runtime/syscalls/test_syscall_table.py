@@ -12,9 +12,9 @@ from knarr.cri_runtime.id_emulation.mounts import Mounts
 from knarr.cri_runtime.linux import seccomp_profiles
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
+from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
-from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
 from knarr.cri_runtime.syscalls import table
 from knarr.cri_runtime.syscalls.handlers import attributes
 
@@ -30,7 +30,7 @@ class _Thread:
         (table.WITH_NAMESPACES_32, _Thread(processes=KernelProcesses(Mounts(0, {}, []), print))),
         (
             table.WITH_PTRACE,
-            _Thread(paths=UnionPaths, files=UnionFiles, processes=TracedProcesses, sockets=RoutedSockets),
+            _Thread(paths=UnionPaths, files=UnionFiles, processes=TracedProcesses, sockets=MessagingSockets),
         ),
     ],
     ids=["namespaces", "ptrace"],
