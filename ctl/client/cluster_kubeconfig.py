@@ -22,6 +22,7 @@ from knarr.ctl.client.config_source import kubeconfig_env_files
 from knarr.ctl.client.context import KUBECONFIG_VARIABLE
 from knarr.ctl.client.kubeconfig import Config, change, put
 from knarr.ctl.lib.console.details import shows_details
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.sudo import caller
@@ -421,7 +422,7 @@ def default_file(home: str) -> Path:
 @contextmanager
 def _as_user(uid: int) -> Iterator[None]:
     """Drop root privileges to ``uid`` during the block, so that the user's symlinks cannot redirect writes as root."""
-    if os.geteuid() != 0 or uid == 0:
+    if uid == 0 or rootless_user():  # the root of a rootless cluster's namespace is that user already
         yield
         return
     try:

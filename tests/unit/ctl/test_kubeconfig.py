@@ -23,6 +23,7 @@ from knarr.ctl.client.config import NoCluster, render_config
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.kubeconfig import change, parse, put, render
 from knarr.ctl.lib import sudo
+from knarr.ctl.lib.defaults import USER_VARIABLE
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.host.http_api import decide
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -251,6 +252,16 @@ def test_two_concurrent_writers_lose_nothing(tmp_path: Path) -> None:
     for thread in threads:
         thread.join()
     assert len(parse((tmp_path / "config").read_text())["users"]) == 8
+
+
+def test_a_user_who_gets_namespaces_can_still_change_the_file(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    state = home.with_name("state")
+    monkeypatch.setattr("os.geteuid", lambda: 54321)
+    add_cluster(state)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setenv(USER_VARIABLE, "54321")
+    assert not list(cluster_kubeconfig.release_context(Layout(state), is_purged=True))
+    assert not entries(read_config(home / ".kube/config"), "clusters")
 
 
 @pytest.mark.root
