@@ -1,5 +1,6 @@
 """Classifies a container's mounts, because the owner that a file appears to have depends on its mount."""
 
+from knarr.cri_runtime.id_emulation.record_cache import RecordCache
 from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED
 from knarr.cri_runtime.syscalls.threads import Container, Thread
 from knarr.linux import procfs
@@ -24,6 +25,8 @@ class Mounts:
         to their kinds. Any other mount is classified when it is first used.
         """
         self.root_device = root_device
+        self.records = RecordCache()
+        """The owner records of the files on ``root_device``."""
         self.has_foreign = False
         self._given = given
         self._first = {mount.id: mount for mount in table}

@@ -7,6 +7,7 @@ import ctypes
 import errno
 import os
 import struct
+from operator import itemgetter
 
 from knarr.linux.libc import check, prepared_syscall, syscall
 
@@ -46,11 +47,16 @@ _ptrace = prepared_syscall("ptrace")
 _Words = ctypes.c_uint64 * _REGISTER_COUNT
 _Vector = ctypes.c_uint64 * 2
 _GET, _SET, _STATUS = map(ctypes.c_long, (GETREGSET, SETREGSET, _NT_PRSTATUS))
+_REGISTERS_BYTES = ctypes.sizeof(_Words)
+_arguments_of = itemgetter(*_ARGUMENTS)
+_vector = _Vector()
+"""The ``struct iovec`` of every request for registers. Each request sets both fields, because the length may change."""
 
 
 def request(kind: int, tid: int, data: int = 0) -> None:
     """Make a ptrace request that takes a single integer, such as a signal number or options. Raises OSError."""
-    check(_ptrace(kind, tid, None, ctypes.c_long(data)), "ptrace", tid)
+    if _ptrace(kind, tid, None, ctypes.c_long(data) if data else None):
+        check(-1, "ptrace", tid)
 
 
 def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
@@ -103,22 +109,25 @@ def repeat_breakpoint(tid: int) -> None:
 class Registers:
     """The registers of a stopped thread. The methods raise OSError, and may be used only if ``is_64_bit`` is true."""
 
+    __slots__ = ("_tid", "_values", "is_64_bit")
+
     def __init__(self, tid: int) -> None:
         self._tid = tid
         self._values = _Words()
-        self._vector = _Vector(ctypes.addressof(self._values), 8 * _REGISTER_COUNT)
-        check(_ptrace(_GET, tid, _STATUS, self._vector), "ptrace", tid)
-        self.is_64_bit = self._vector[1] == 8 * _REGISTER_COUNT
+        self._transfer(_GET, self._values)
+        self.is_64_bit = _vector[1] == _REGISTERS_BYTES
 
     @property
     def number(self) -> int:
         """The number of the current system call."""
-        return int(self._values[_NUMBER])
+        number: int = self._values[_NUMBER]
+        return number
 
     @property
-    def args(self) -> list[int]:
+    def args(self) -> tuple[int, ...]:
         """The arguments of the current system call. On aarch64, the call's result overwrites the first argument."""
-        return [self._values[index] for index in _ARGUMENTS]
+        args: tuple[int, ...] = _arguments_of(self._values)
+        return args
 
     @property
     def counter(self) -> int:
@@ -143,7 +152,7 @@ class Registers:
     def set_result(self, result: int) -> None:
         """Set the result that the system call returns to the thread."""
         self._values[_RESULT] = result
-        self._save()
+        self._transfer(_SET, self._values)
 
     def is_in_interrupted_call(self) -> bool:
         """Return whether the signal that stopped this thread interrupted a restartable system call (ERESTARTSYS)."""
@@ -167,12 +176,12 @@ class Registers:
         if IS_X86:
             self._values[_RESULT] = self._values[_NUMBER]
             self._values[_NUMBER] = -1
-        self._save()
+        self._transfer(_SET, self._values)
 
     def step_back(self, size: int) -> None:
         """Move the program counter back by ``size`` bytes."""
         self._values[_COUNTER] -= size
-        self._save()
+        self._transfer(_SET, self._values)
 
     def skip_call(self, result: int) -> None:
         """Skip the system call that the thread is about to enter, and make the call return ``result``."""
@@ -183,7 +192,7 @@ class Registers:
         """Replace the system call that the thread is about to enter. This object keeps the original register values."""
         values = self._with_arguments(args)
         self._set_number(values, number)
-        self._save(values)
+        self._transfer(_SET, values)
 
     def make_call(self, number: int, args: Sequence[int], is_at_instruction: bool) -> None:
         """Make the thread execute the system call ``number`` when it resumes.
@@ -195,7 +204,7 @@ class Registers:
         values = self._with_arguments(args)
         values[_RESULT if IS_X86 else _NUMBER] = number
         values[_COUNTER] -= 0 if is_at_instruction else _CALL_INSTRUCTION_BYTES
-        self._save(values)
+        self._transfer(_SET, values)
 
     def plant_instruction(self) -> int:
         """Write a system call instruction at the program counter, and return the eight bytes that were there.
@@ -225,7 +234,8 @@ class Registers:
             vector = _Vector(ctypes.addressof(word), ctypes.sizeof(word))
             syscall("ptrace", SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, vector, subject=self._tid)
 
-    def _save(self, values: ctypes.Array[ctypes.c_uint64] | None = None) -> None:
-        # Use a new vector each time, because gVisor changes its length.
-        vector = _Vector(ctypes.addressof(self._values if values is None else values), 8 * _REGISTER_COUNT)
-        check(_ptrace(_SET, self._tid, _STATUS, vector), "ptrace", self._tid)
+    def _transfer(self, kind: ctypes.c_long, values: ctypes.Array[ctypes.c_uint64]) -> None:
+        _vector[0] = ctypes.addressof(values)
+        _vector[1] = _REGISTERS_BYTES
+        if _ptrace(kind, self._tid, _STATUS, _vector):
+            check(-1, "ptrace", self._tid)

@@ -1,4 +1,8 @@
-"""Remembers the directories of a container's root file system, so that a path need not be resolved from its start.
+"""Remembers what has been found in a container's root file system, so that a path need not be resolved again.
+
+The cache holds directories, and the entries of directories that exist only in the image. It is cleared when a directory
+is copied to the writable layer. It is also cleared when a directory or a symbolic link is moved or removed, or gets
+other permissions.
 
 Only the container's tracer and ``staging.py`` change that file system. Volumes and bind mounts are never cached.
 """
@@ -8,7 +12,7 @@ from collections.abc import Hashable
 
 _NAME = "changes"
 """The file beside a writable layer that grows by one byte whenever the layer has been changed from outside."""
-_ENTRIES_MAX = 20_000
+_ENTRIES_MAX = 50_000
 
 
 def announce_change(upper: str) -> None:
@@ -27,15 +31,15 @@ class DirectoryCache[T]:
         self.clear = self._entries.clear
 
     def get(self, key: Hashable) -> T | None:
-        """Return a remembered directory. Its size, times and number of links may be out of date."""
+        """Return a remembered file. In the writable layer, its size, times and number of links may be out of date."""
         if self._fd >= 0 and (changes := os.lseek(self._fd, 0, os.SEEK_END)) != self._changes:
             self._changes = changes
             self.clear()
         return self._entries.get(key)
 
-    def put(self, key: Hashable, directory: T) -> None:
-        """Remember a directory that has been looked up after :meth:`get` had missed it."""
+    def put(self, key: Hashable, file: T) -> None:
+        """Remember a file that has been looked up after :meth:`get` had missed it."""
         if len(self._entries) > _ENTRIES_MAX:
             self.clear()
         if self._fd >= 0:
-            self._entries[key] = directory
+            self._entries[key] = file

@@ -41,8 +41,9 @@ class UnionFiles:
         container_files.hide_foreign_terminals(paths.union, self.terminals)
 
     def forward(self, thread: Thread, call: str, *args: int | bytes | LayerFile) -> Steps:
-        data = (arg.node.host if isinstance(arg, LayerFile) else arg for arg in args)
-        return (yield call, *(thread.scratch.put(arg) if isinstance(arg, bytes) else arg for arg in data))
+        put = thread.scratch.put
+        words = [arg if isinstance(arg, int) else put(arg if isinstance(arg, bytes) else arg.node.host) for arg in args]
+        return (yield call, *words)
 
     def open(self, file: LayerFile, flags: int) -> Result:
         if file.node.mount in self._paths.overlaps.mounts:

@@ -3,18 +3,20 @@
 import errno
 import os
 import stat
+from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
 from knarr.cri_runtime.ptrace_isolation.overlaps import Overlaps
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
-from knarr.cri_runtime.syscalls.files import PROC, SHARED, File, Place
-from knarr.cri_runtime.syscalls.model.credentials import Credentials, require
+from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED, File, Place
+from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW
+from knarr.cri_runtime.syscalls.model.credentials import FILE_SYSTEM, Credentials, require
 from knarr.cri_runtime.syscalls.model.permissions import SEARCHES_ALL
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
 from knarr.linux import owner_records
-from knarr.linux.constants import MS_RDONLY, O_PATH
+from knarr.linux.constants import AT_FDCWD, MS_RDONLY, O_PATH
 from knarr.linux.layer_formats import layer_format
 
 TYPE_CHECKING = False
@@ -32,12 +34,38 @@ _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
 
 
+class _Walk(Walk):
+    """A walk that notes whether it has stayed in the mount ``layers``, whose files only the tracer changes."""
+
+    __slots__ = ("_layers", "name", "parent")
+
+    def __init__(self, root: Callable[[], File], layers: Mount) -> None:
+        super().__init__(root)
+        self._layers: Mount | None = layers
+        self.parent: Node | None = None
+        """The directory of the latest step, or None once any step has been in another mount."""
+        self.name = b""
+        """The name that the latest step has looked up."""
+
+    def _step(self, directory: File, name: bytes, is_last: bool) -> File | bytes:
+        assert isinstance(directory, LayerFile)
+        if directory.node.mount is self._layers:
+            self.parent = directory.node
+            self.name = name
+        else:
+            self.parent = self._layers = None
+        return super()._step(directory, name, is_last)
+
+
 class UnionPaths:
     """Implements the protocol ``Paths`` on a :class:`Union`."""
 
     def __init__(self, union: Union) -> None:
         self.union = union
-        self.root_device = os.stat(union.mounts[b""].upper).st_dev
+        self._layers = union.mounts[b""]
+        self.root_device = (st := os.stat(self._layers.upper)).st_dev
+        self._missing = Node(b"", _ELSEWHERE, b"", False, (), st)
+        """What the cache holds for a path that leads to no file."""
         self.overlaps = Overlaps(union.mounts.values())
         # If a directory is mounted twice, the tracer may not know through which mount a file was opened. To be safe, a
         # read-only mount takes precedence over a writable one. Otherwise the first does, such as /dev/null itself.
@@ -62,7 +90,27 @@ class UnionPaths:
     def find(
         self, thread: Thread, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None
     ) -> File:
-        return self.locate(thread, dirfd, path, follows or path.endswith(b"/"), None, who).existing()
+        who = who or thread.credentials
+        start = None if path.startswith(b"/") else self._start(thread, dirfd, path, who)
+        origin = self._origin(thread, who, start)
+        key = origin, path, follows
+        if origin and (known := self.union.directories.get(key)):
+            if known is self._missing:
+                raise OSError(errno.ENOENT, "no such file")
+            return LayerFile(known, self, thread, who)
+        walk = _Walk(lambda: self._root(thread, who), self._layers)
+        try:
+            file = self._resolve(walk, start, origin, path, follows or path.endswith(b"/"), thread, who).existing()
+        except FileNotFoundError:
+            parent = walk.parent
+            # The source of a bind mount may have been removed from the host, and may come back.
+            if origin and parent and not parent.in_upper and parent.path + b"/" + walk.name not in self.union.mounts:
+                self.union.directories.put(key, self._missing)
+            raise
+        assert isinstance(file, LayerFile)
+        if origin and walk.parent and self._is_constant(file.node, walk.parent):
+            self.union.directories.put(key, file.node)
+        return file
 
     def locate(
         self,
@@ -73,27 +121,57 @@ class UnionPaths:
         root: LayerFile | None = None,
         who: Credentials | None = None,
     ) -> Place:
-        require(path, errno.ENOENT)
         who = who or thread.credentials
-        start = root if root or path.startswith(b"/") else self.descriptor(thread, dirfd, who)
+        start = root if root or path.startswith(b"/") else self._start(thread, dirfd, path, who)
+        walk = _Walk(lambda: root or self._root(thread, who), self._layers)
+        return self._resolve(
+            walk, start, None if root else self._origin(thread, who, start), path, follows, thread, who
+        )
+
+    def _start(self, thread: Thread, dirfd: int, path: bytes, who: Credentials) -> LayerFile:
+        """Return the directory at which a relative path starts."""
+        require(path, errno.ENOENT)
+        start = self.descriptor(thread, dirfd, who)
         # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
         # directory from another process.
-        require(not start or start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
-        walk = Walk(lambda: root or self._root(thread, who))
-        parents, _, name = path.rpartition(b"/")
-        layers = self.union.mounts[b""]
-        if not parents or name in (b"", b".", b"..") or (start and start.node.mount is not layers):
+        require(start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
+        return start
+
+    def _origin(self, thread: Thread, who: Credentials, start: LayerFile | None) -> Hashable:
+        """Return everything but the path that determines the result of a lookup, or None if it must not be cached."""
+        if start and (start.node.mount is not self._layers or not start.st.st_nlink):
+            return None
+        # Even root's ID matters, because no capability lets it follow another user's link in a sticky directory.
+        groups = None if who.effective & SEARCHES_ALL else (who.gids[FILE_SYSTEM], who.groups)
+        return who.uids[FILE_SYSTEM], groups, thread.directories.root, start and start.node.path
+
+    def _resolve(
+        self,
+        walk: _Walk,
+        start: LayerFile | None,
+        origin: Hashable,
+        path: bytes,
+        follows: bool,
+        thread: Thread,
+        who: Credentials,
+    ) -> Place:
+        parents, slash, name = path.rpartition(b"/")
+        if not (origin and slash) or name in (b"", b".", b".."):
             return walk.run(start or self._root(thread, who), path, follows)
-        top = start.node.path if start else thread.directories.root
-        key = None if who.effective & SEARCHES_ALL else who, top, parents
+        key = origin, parents
         if known := self.union.directories.get(key):
             return walk.run(LayerFile(known, self, thread, who), name, follows)
         directory = walk.run(start or self._root(thread, who), parents + b"/.", False).directory
-        assert isinstance(directory, LayerFile)
-        # A path that has led through a symbolic link is not cached, because the link may be in a volume.
-        if directory.node.mount is layers and not walk.links and b".." not in parents:
-            self.union.directories.put(key, directory.node)
+        # Directories that are reached through links are not cached, because those links count toward the path's limit.
+        if walk.parent and not walk.links:
+            self.union.directories.put(key, walk.parent)
         return walk.run(directory, name, follows)
+
+    def _is_constant(self, node: Node, parent: Node | None = None) -> bool:
+        """Return whether every change of a file clears the cache. ``parent`` is its directory, if that is known."""
+        if node.in_upper or node.mount is not self._layers:
+            return False
+        return stat.S_ISDIR(node.st.st_mode) or not (parent or self.union.parent_of(node)).in_upper
 
     def _root(self, thread: Thread, who: Credentials) -> LayerFile:
         node = self.union.at(thread.directories.root)
@@ -163,8 +241,12 @@ class UnionPaths:
     def node_behind(self, link: bytes, owner: Thread | None = None) -> Node:
         """Return the file to which a link such as /proc/PID/fd/1 leads. ``owner`` is the thread that has the link."""
         host = os.readlink(link)
+        used = self.mount_behind(link, owner) if owner and self.overlaps.mounts else None
+        key = (host,)
+        if not used and (known := self.union.directories.get(key)):
+            return known
         st = os.stat(link)
-        if (found := self.path_of(host, self.mount_behind(link, owner) if owner else None)) is None:
+        if (found := self.path_of(host, used)) is None:
             return Node(host, _ELSEWHERE, link, True, (), st)
         path, mount, in_upper = found
         is_directory = stat.S_ISDIR(st.st_mode)
@@ -172,6 +254,8 @@ class UnionPaths:
             return Node(path, mount, host if st.st_nlink and not host.endswith(_DELETED) else link, True, (), st)
         node = self.union.at(path)
         if node and self._is_behind(node, host):
+            if node.host == host and self._is_constant(node):
+                self.union.directories.put(key, node)
             return node
         return Node(path, self.removed, b"", False, (host,), st)
 
@@ -222,6 +306,17 @@ class LayerFile(File):
     @property
     def path(self) -> str:
         return str(self.fd) if stat.S_ISLNK(self.mode) else os.fsdecode(self.node.host)
+
+    def for_stat(self) -> tuple[int, bytes, int]:
+        return AT_FDCWD, self.node.host, AT_SYMLINK_NOFOLLOW if stat.S_ISLNK(self.mode) else 0
+
+    @property
+    def known_status(self) -> bytes:
+        return self.node.status
+
+    def note_status(self, status: memoryview) -> None:
+        if not self.node.in_upper and self.kind == RECORDED:
+            self.node.status = status.tobytes()
 
     @property
     def kind(self) -> str:

@@ -26,7 +26,7 @@ WRITES = {
 """The system calls that take up space, with the positions of the arguments that are the descriptor and the offset."""
 
 
-def check_write(paths: UnionPaths, thread: Thread, call: str, args: list[int]) -> None:
+def check_write(paths: UnionPaths, thread: Thread, call: str, args: tuple[int, ...]) -> None:
     """Raise OSError with ENOSPC if one of the calls in ``WRITES`` would extend a file on a tmpfs that is full."""
     descriptor_index, offset_index = WRITES[call]
     fd = args[descriptor_index] & INT

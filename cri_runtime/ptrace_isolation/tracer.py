@@ -1,7 +1,6 @@
 """The tracer of a container, which adds process 1 and the size of a tmpfs to what ``injection.py`` does."""
 
 import errno
-import os
 import signal
 import time
 from contextlib import suppress
@@ -31,7 +30,8 @@ class ContainerTracer(InjectingTracer):
         self._tmpfs = [mount.tmpfs for mount in paths.union.mounts.values() if mount.tmpfs]
 
     def run_timers(self) -> float | None:
-        for_orphans_ms, for_tmpfs_ms = super().run_timers(), self._measure_tmpfs()
+        for_orphans_ms = super().run_timers()
+        for_tmpfs_ms = self._measure_tmpfs() if self._tmpfs else None
         return for_tmpfs_ms if for_orphans_ms is None else for_orphans_ms
 
     def _measure_tmpfs(self) -> float | None:
@@ -50,14 +50,14 @@ class ContainerTracer(InjectingTracer):
                     ptrace.request(ptrace.INTERRUPT, tid)
         return max(0, min(tmpfs.due_at or 0 for tmpfs in watched) - time.monotonic()) * 1000
 
-    def _on_status(self, tid: int, status: int) -> None:
+    def _on_exit(self, tid: int) -> None:
         thread = self._threads.traced.get(tid)
-        super()._on_status(tid, status)
-        if thread and not os.WIFSTOPPED(status):
+        super()._on_exit(tid)
+        if thread:
             with suppress(OSError):  # it was not a whole process, or its parent has already waited for it
                 thread.after_exec = thread.load = thread.program = None
                 self._threads.add_untraced(thread)  # a zombie keeps its ID
-        if tid == self._processes.main_pid and not os.WIFSTOPPED(status):
+        if tid == self._processes.main_pid:
             self.has_ended = True
 
     def _forget(self, tid: int) -> Thread | None:

@@ -88,10 +88,10 @@ class Node:
 
     ``upper`` is the file's host path in the mount's writable layer, where it may not exist yet. ``lowers`` are the
     file's host paths in the other layers, topmost first, without those that a higher layer hides. ``st`` is the status
-    of the topmost file.
+    of the topmost file. ``status`` is the ``struct stat`` that the container has seen, if the file cannot change.
     """
 
-    __slots__ = ("in_upper", "lowers", "mount", "path", "st", "upper")
+    __slots__ = ("in_upper", "lowers", "mount", "path", "st", "status", "upper")
 
     def __init__(
         self, path: bytes, mount: Mount, upper: bytes, in_upper: bool, lowers: tuple[bytes, ...], st: os.stat_result
@@ -102,6 +102,7 @@ class Node:
         self.in_upper = in_upper
         self.lowers = lowers
         self.st = st
+        self.status = b""
 
     @property
     def host(self) -> bytes:
@@ -286,6 +287,7 @@ class Union:
             self.directories.clear()
         node.in_upper = True
         node.st = st
+        node.status = b""
         node.lowers = node.lowers if stat.S_ISDIR(st.st_mode) else ()
         return node
 

@@ -146,6 +146,11 @@ class File:
             return b"%d" % identity.inner_pid + (b"" if name == "self" else b"/task/%d" % identity.inner_tid)
         return self._read_target()
 
+    @property
+    def is_passable(self) -> bool:
+        """Whether a path can lead through this file, so that a change requires ``Paths.forget_directories``."""
+        return stat.S_ISDIR(self.mode) or stat.S_ISLNK(self.mode)
+
     def is_below(self, directory: File) -> bool:
         """Return whether this file is ``directory``, or is somewhere inside it."""
         return f"{self.location()}/".startswith(f"{directory.location().rstrip('/')}/")
@@ -161,6 +166,18 @@ class File:
     def path(self) -> str:
         """A path by which this process can access the file. Its working directory is /proc/self/fd."""
         raise NotImplementedError
+
+    def for_stat(self) -> tuple[int, bytes, int]:
+        """Return the directory, the path and the flags with which fstatat(2) and statx(2) find the file."""
+        raise NotImplementedError
+
+    @property
+    def known_status(self) -> bytes:
+        """The ``struct stat`` that was passed to :meth:`note_status`, or empty bytes if it may be out of date."""
+        return b""
+
+    def note_status(self, status: memoryview) -> None:
+        """Record the ``struct stat`` that the container has been shown for this file."""
 
     @property
     def kind(self) -> str:

@@ -29,7 +29,7 @@ class Paths[T, F](Protocol):
         """Resolve ``path`` to a directory entry, which need not exist. ``root`` replaces the thread's root."""
 
     def forget_directories(self) -> None:
-        """Note that a directory is being moved or removed, or is changing its permissions."""
+        """Note that a directory or a symbolic link is being moved or removed, or is changing its permissions."""
 
     def change_root(self, directory: F) -> Result:
         """Finish chroot(2)."""

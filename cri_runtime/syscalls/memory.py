@@ -47,9 +47,11 @@ def read_string(tid: int, address: int) -> bytes:
     size = _SHORT_BYTES
     while True:
         # Do not read across a page boundary, because the next page may not be mapped.
-        piece, end, _ = read(tid, address, min(size, _PAGE_BYTES - address % _PAGE_BYTES)).partition(b"\0")
+        rest_of_page = _PAGE_BYTES - address % _PAGE_BYTES
+        piece, end, _ = read(tid, address, size if size < rest_of_page else rest_of_page).partition(b"\0")
         text += piece
-        require(len(text) < PATH_MAX, errno.ENAMETOOLONG)
+        if len(text) >= PATH_MAX:
+            raise OSError(errno.ENAMETOOLONG, "the string is too long")
         if end:
             return text
         address += len(piece)

@@ -41,7 +41,7 @@ class Signals:
         """The original signal mask of each thread whose signals the tracer has temporarily blocked, by thread ID."""
         self._released: set[int] = set()
         """The threads that have got their masks back, and have not yet received a signal or repeated their call."""
-        self._waits: dict[int, tuple[list[int], float]] = {}
+        self._waits: dict[int, tuple[tuple[int, ...], float]] = {}
         """The arguments and the deadline of the last epoll_wait(2) that was restarted for each thread."""
 
     def forget(self, tid: int) -> None:
@@ -101,7 +101,7 @@ class Signals:
             # A restarted call waits for its whole timeout again. Track the original deadline, because frequent signals
             # could otherwise keep the call from ever timing out.
             now = time.monotonic()
-            known_args, end = self._waits.get(tid, ([], 0.0))
+            known_args, end = self._waits.get(tid, ((), 0.0))
             if known_args != args or now > end + timeout_s:
                 self._waits[tid] = args, (end := now + timeout_s)
             if now >= end or not ptrace.IS_X86:
@@ -112,7 +112,7 @@ class Signals:
         return None
 
 
-def _may_wait(thread: Thread, call: table.Call, args: list[int]) -> bool:
+def _may_wait(thread: Thread, call: table.Call, args: tuple[int, ...]) -> bool:
     with suppress(OSError, Unknown):
         return call.may_wait is not None and call.may_wait(thread, *args)
     return False

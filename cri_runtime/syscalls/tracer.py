@@ -25,6 +25,7 @@ AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
 OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
 """The flag __WALL, which makes waitpid(2) report threads as well as processes."""
+_PENDING = os.WNOHANG | _ALL_THREADS
 _PAGE_BYTES = 4096
 
 
@@ -70,31 +71,41 @@ class Tracer:
 
     def handle_events(self) -> None:
         """Handle the stops and exits of traced threads that are pending now."""
-        orphans = [tid for tid, newborn in self._newborn.items() if newborn.has_lost_creator(self._threads.traced)]
+        orphans = self._find_orphans() if self._newborn else ()
         # Collect the events before any thread is resumed. waitpid(2) always reports the first stopped thread in the
         # kernel's list, so a few busy threads could otherwise keep the rest waiting forever.
         events = []
-        with suppress(ChildProcessError):
-            while (event := os.waitpid(-1, os.WNOHANG | _ALL_THREADS))[0]:
+        try:
+            while (event := os.waitpid(-1, _PENDING))[0]:
                 events.append(event)
-        for event in events:
-            self._on_status(*event)
+        except ChildProcessError:
+            pass
+        for tid, status in events:
+            self._on_status(tid, status)
         # Nothing tells whose child an orphan is, so it cannot be given a user. But it has not run yet, and its creator
         # has not returned from fork(2). Killing it has the same effect as if the creator had died a moment earlier.
         for tid in orphans:
             if tid in self._newborn:
                 os.kill(tid, signal.SIGKILL)
 
+    def _find_orphans(self) -> list[int]:
+        return [tid for tid, newborn in self._newborn.items() if newborn.has_lost_creator(self._threads.traced)]
+
     def _on_status(self, tid: int, status: int) -> None:
         event = status >> 16
         if not os.WIFSTOPPED(status):
-            self._newborn.pop(tid, None)
-            self._forget(tid)
+            self._on_exit(tid)
         elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:
-            with suppress(OSError):  # the thread was killed, and its exit will be reported
+            try:
                 self._on_stop(tid, os.WSTOPSIG(status), event)
+            except OSError:  # the thread was killed, and its exit will be reported
+                return
         else:
             self._newborn[tid] = _Newborn()
+
+    def _on_exit(self, tid: int) -> None:
+        self._newborn.pop(tid, None)
+        self._forget(tid)
 
     def _forget(self, tid: int) -> Thread | None:
         self._signals.forget(tid)

@@ -14,7 +14,9 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(120), pytest.mark.needs("bus
 RUN = ("container", "run", "--pull=never", "--network=none")
 IMAGE = """FROM tools
 RUN mkdir -m 777 /data && echo original >/data/conf && chmod 666 /data/conf \\
-    && printf '#!/bin/sh\\necho ran "$@"\\n' >/script && chmod 755 /script
+    && printf '#!/bin/sh\\necho ran "$@"\\n' >/script && chmod 755 /script \\
+    && for name in a b c d e f g; do mkdir -p /tree/$name/in && echo $name >/tree/$name/in/file; done \\
+    && ln -s tree/a /link
 """
 PRELUDE = """
 import ctypes, errno, os, resource, signal, sys, threading, time
@@ -74,6 +76,69 @@ def test_a_deleted_file_of_the_image_never_comes_back(host):
         print(texts <= {""})
     """
     assert host.python(program) == "True\n"
+
+
+def test_a_file_of_the_image_that_was_looked_up_shows_every_change(host):
+    program = """
+        def describe(file):
+            try:
+                st = os.stat(file)
+            except OSError as err:
+                return errno.errorcode[err.errno]
+            return f"{st.st_size}:{st.st_uid}:{st.st_mode & 0o777:o}"
+        def show(file, change, *args):
+            before = describe(file), describe(file)
+            change(*args)
+            print(*set(before), describe(file))
+        def write(path):
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            with open(path, "w") as file:
+                file.write("longer")
+        def point(target):
+            os.symlink(target, "/new")
+            os.rename("/new", "/link")
+        show("/link/in/file", point, "tree")
+        show("/link/a/in/file", os.unlink, "/link")
+        show("/tree/a/in/file", write, "/tree/a/in/file")
+        show("/tree/b/in/new/deep", write, "/tree/b/in/new/deep")
+        show("/tree/c/in/file", os.unlink, "/tree/c/in/file")
+        show(os.open("/tree/d/in/file", os.O_RDONLY), os.chown, "/tree/d/in/file", 7, 7)
+        show("/tree/e/in", lambda: (os.unlink("/tree/e/in/file"), os.rmdir("/tree/e/in")))
+        show("/script", os.chmod, "/script", 0o700)
+        show("/missing", write, "/missing")
+        os.symlink("/tree/f", "/volume/link")
+        show("/volume/link/in/file", os.system, "ln -sfn /tree/none /volume/link")
+        os.chdir("/tree/f/in")
+        show("file", os.chdir, "/tree/f")
+        def close():
+            os.seteuid(0)
+            os.chmod("/tree/f", 0o700)
+            os.seteuid(7)
+        os.seteuid(7)
+        show("/tree/f/in/file", close)
+        show("/tree/f/in/file", os.seteuid, 0)
+        show("/tree/f/in/file", os.seteuid, 7)
+        os.seteuid(0)
+        show("/tree/g/in/file", os.chroot, "/tree")
+    """
+    lines = host.python(program, "--volume=/volume").splitlines()
+    assert lines.pop(6).endswith(":0:755 ENOENT")  # the size of a directory depends on the file system
+    assert lines == [
+        "2:0:644 ENOENT",
+        "2:0:644 ENOENT",
+        "2:0:644 6:0:644",
+        "ENOENT 6:0:644",
+        "2:0:644 ENOENT",
+        "2:0:644 2:7:644",
+        "24:0:755 24:0:700",
+        "ENOENT 6:0:644",
+        "2:0:644 ENOENT",
+        "2:0:644 ENOENT",
+        "2:0:644 EACCES",
+        "EACCES 2:0:644",
+        "2:0:644 EACCES",
+        "2:0:644 ENOENT",
+    ]
 
 
 def test_containers_that_compete_for_a_file_all_open_it(host):

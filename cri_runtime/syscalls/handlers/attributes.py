@@ -67,7 +67,7 @@ def fchownat(thread: Thread, dirfd: int, path: int, uid: int, gid: int, flags: i
 
 
 def _note_change(thread: Thread, file: File) -> None:
-    if stat.S_ISDIR(file.mode):
+    if file.is_passable:
         thread.paths.forget_directories()
 
 

@@ -79,7 +79,7 @@ def unlinkat(thread: Thread, dirfd: int, path: int, flags: int, *_: int) -> Resu
         require(removes_directory or not place.has_slash, errno.EISDIR)
         permissions.check_removal(thread.credentials, place.directory, file)
         require(is_directory == removes_directory, errno.EISDIR if is_directory else errno.ENOTDIR)
-    if is_directory:
+    if file.is_passable:
         thread.paths.forget_directories()
     return thread.files.remove(place.directory, place.name, file)
 
@@ -99,7 +99,7 @@ def renameat(thread: Thread, old_dirfd: int, old_path: int, dirfd: int, path: in
         if new.file and os.path.samestat(file.st, new.file.st):
             return 0
         _check_move(thread.credentials, old.directory, file, new, flags == RENAME_EXCHANGE)
-    if stat.S_ISDIR(file.mode) or (new.file and stat.S_ISDIR(new.file.mode)):
+    if file.is_passable or (new.file and new.file.is_passable):
         thread.paths.forget_directories()
     return thread.files.rename(old.directory, file, new.directory, new.name, new.file, flags)
 

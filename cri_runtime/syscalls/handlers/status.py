@@ -33,7 +33,7 @@ _MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ",
 _STAT64 = struct.Struct("<Q4x5IQ4xqIQ6IQ" if MACHINE == "x86_64" else "<Q4x5IQ8xqI4xQ6IQ")
 """The layout of ``struct stat64`` that 32-bit programs use on this CPU architecture."""
 
-_fstat, _statx = prepared_syscall("fstat"), prepared_syscall("statx")
+_fstatat, _statx = prepared_syscall("newfstatat"), prepared_syscall("statx")
 _buffer = ctypes.create_string_buffer(256)
 _bytes = memoryview(_buffer).cast("B")
 
@@ -41,33 +41,40 @@ _bytes = memoryview(_buffer).cast("B")
 def fstatat(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
     file = file_at(thread, dirfd, path, flags)
-    check(_fstat(file.fd, _buffer), "fstat")
+    memory.write(thread.tid, result, file.known_status or _read_status(file))
+    return 0
+
+
+def _read_status(file: File) -> memoryview:
+    directory, path, flags = file.for_stat()
+    check(_fstatat(directory, path, _buffer, flags), "fstatat")
     if identity := file.identity:
         _IDENTITY.pack_into(_buffer, 0, *identity)
-    return _report(thread, file, result, *_STAT)
+    file.note_status(status := _with_record(file, *_STAT))
+    return status
 
 
 def extended_stat(thread: Thread, dirfd: int, path: int, flags: int, mask: int, result: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
     file = file_at(thread, dirfd, path, flags)
-    check(_statx(file.fd, b"", AT_EMPTY_PATH | flags & AT_STATX_SYNC_TYPE, mask & INT, _buffer), "statx")
+    directory, name, lookup = file.for_stat()
+    check(_statx(directory, name, lookup | AT_NO_AUTOMOUNT | flags & AT_STATX_SYNC_TYPE, mask & INT, _buffer), "statx")
     if identity := file.identity:
         _STATX_INODE.pack_into(_buffer, 32, identity[1])
         _STATX_DEVICE.pack_into(_buffer, 136, os.major(identity[0]), os.minor(identity[0]))
-    return _report(thread, file, result, *_STATX)
+    memory.write(thread.tid, result, _with_record(file, *_STATX))
+    return 0
 
 
-def _report(
-    thread: Thread, file: File, address: int, size: int, owner: int, mode: int, accessed: int, modified: int
-) -> int:
+def _with_record(file: File, size: int, owner: int, mode: int, accessed: int, modified: int) -> memoryview:
+    """Apply the file's owner record to the structure in the buffer, and return that structure."""
     record = file.record
     _OWNER.pack_into(_buffer, owner, *record.owner)
     if record.mode is not None:
         _MODE.pack_into(_buffer, mode, file.mode)
     if record.is_in_time:
         _bytes[accessed : accessed + _TIME_BYTES] = _bytes[modified : modified + _TIME_BYTES]
-    memory.write(thread.tid, address, _bytes[:size])
-    return 0
+    return _bytes[:size]
 
 
 def fstatat64(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
@@ -104,7 +111,8 @@ def readlinkat(thread: Thread, dirfd: int, address: int, result: int, size: int,
     require(0 < size & INT < 2**31, errno.EINVAL)
     path = memory.read_string(thread.tid, address)
     file = thread.paths.find(thread, dirfd, path, False) if path else thread.paths.descriptor(thread, dirfd)
-    require(stat.S_ISLNK(file.mode), errno.EINVAL if path else errno.ENOENT)
+    if not stat.S_ISLNK(file.mode):  # realpath(3) gets this result for most directories, so avoid an exception
+        return -errno.EINVAL if path else -errno.ENOENT
     if file.kind == PROC and (process := thread.relative(file.process_id())):
         file.check_inspection(process)
     return thread.files.report_link(file, result, size & INT)
