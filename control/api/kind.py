@@ -11,9 +11,10 @@ from importlib import import_module
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
+lazy from google.protobuf.descriptor import Descriptor, FieldDescriptor
+
 if TYPE_CHECKING:
     from google._upb._message import Descriptor as NativeDescriptor
-    from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
     from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinitionVersion, WebhookConversion
 

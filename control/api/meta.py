@@ -1,7 +1,7 @@
 """Helpers for objects of any kind: keys, owners, conditions, copies and comparison."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from knarr.control.api.formats import times
 from knarr.control.api.kind import MessageLike
@@ -9,9 +9,7 @@ from knarr.control.api.kinds import by_message
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.serialization.fields import Field, fields_of
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, Time
-
-if TYPE_CHECKING:
-    from knarr.protos.k8s.core_v1_pb2 import Pod
+lazy from knarr.protos.k8s.core_v1_pb2 import Pod
 
 GRACE_S_MAX = (2**63 - 1) // 10**9
 """The maximum grace period (292 years). In Kubernetes, a longer one overflows and gives a wrong deletionTimestamp."""
