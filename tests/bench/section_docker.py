@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,10 +34,14 @@ DOCKERFILE = "FROM base\nCOPY changes /\n" + "".join(f"RUN echo {step} >/step{st
 
 @dataclass(frozen=True)
 class Daemon:
-    """A daemon with its files below ``base``. ``word`` is in the command line of the process that serves the API."""
+    """A daemon with its files below ``base``. ``word`` is in the command line of the process that serves the API.
+
+    ``suffix`` ends the labels of this daemon's rows, if a section measures several of knarr's engines.
+    """
 
     base: Path
     word: str
+    suffix: str = ""
 
     def run(self, *words: str | Path, **variables: str) -> float:
         """Run a client command, discard its output, and return its duration in ms. Raises Skip."""
@@ -99,6 +104,23 @@ def start_engines(stack: ExitStack, path: Path, *dockerd_flags: str) -> tuple[Da
 
 def dockerd_name() -> str:
     return f"dockerd {version('dockerd', '--version')}"
+
+
+def in_turn(daemons: Sequence[Daemon], number: int) -> list[Daemon]:
+    """Return the order of the daemons in the round ``number``. They take turns at going first."""
+    first = number % len(daemons)
+    return [*daemons[first:], *daemons[:first]]
+
+
+def rows_beside_dockerd(
+    label: str, unit: str, figures: Mapping[Daemon, Sequence[float]], higher_is_better: bool = False, note: str = ""
+) -> list[Row]:
+    """Return a row for each of knarr's engines. The last entry of ``figures`` is that of dockerd."""
+    *engines, dockerd = figures
+    return [
+        Row(label + engine.suffix, unit, figures[engine], figures[dockerd], dockerd_name(), higher_is_better, note)
+        for engine in engines
+    ]
 
 
 def _start_ours(stack: ExitStack, base: Path) -> Daemon:

@@ -8,12 +8,14 @@ import subprocess
 import tarfile
 import time
 import zipfile
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 from bench.processes import folder, need, need_root, version
-from bench.report import Row, Section, Skip
-from bench.section_docker import Daemon, dockerd_name, start_dockerd
+from bench.report import Section, Skip
+from bench.section_docker import Daemon, in_turn, rows_beside_dockerd, start_dockerd
 from bench.section_images import SETTLE_S
 from bench.section_sizes import FILES, write_project
 from support.cache_lock import cache_lock
@@ -22,6 +24,9 @@ from support.rootless_host import Computer
 from versions.interpreters import Missing, bootstrap
 
 NAME = "owners"
+ISOLATIONS = {"namespaces": "", "ptrace": " (ptrace)"}
+"""The two ways in which knarr isolates the containers of a user with a single ID, with the suffixes of their rows."""
+ABOUT_PTRACE = 'The rows marked "ptrace" are for [a host without namespaces](../test/sandboxes.md).'
 PACKAGES = ("git", "openssh-client", "redis-server")
 """Git has many files, and the scripts of the other two packages create accounts and give files to them."""
 TOOLS = ("gcc", "libc6-dev", "make", "git", "npm")
@@ -67,7 +72,7 @@ STEPS = {
 
 
 def run(rounds: int, seconds: float) -> Section:
-    """Time every step on both engines. Raises Skip."""
+    """Time every step on each engine. Raises Skip."""
     need_root()
     need("docker", "dockerd", "containerd", "runc", "iptables", "setpriv")
     if subprocess.run(["docker", "buildx", "version"], capture_output=True).returncode:
@@ -75,16 +80,14 @@ def run(rounds: int, seconds: float) -> Section:
     root = _debian_root()
     with folder() as path, ExitStack() as stack:
         (path / "project").mkdir()
-        knarr, _ = start_with_one_id(stack, path / "knarr")
-        dockerd = start_dockerd(stack, path / "docker", "--storage-driver=overlay2")
-        _create_base(root, path, (knarr, dockerd))
-        durations_s = {label: {knarr: [], dockerd: []} for label in STEPS}
+        daemons = [*start_with_one_id(stack, path), start_dockerd(stack, path / "docker", "--storage-driver=overlay2")]
+        _create_base(root, path, daemons)
+        durations_s = {label: {daemon: [] for daemon in daemons} for label in STEPS}
         for number in range(rounds):
             for label, command in STEPS.items():
-                for daemon in (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr):
+                for daemon in in_turn(daemons, number):
                     durations_s[label][daemon].append(_time_step(daemon, command, number))
-    peer = dockerd_name()
-    rows = [Row(label, "s", times[knarr], times[dockerd], peer, False) for label, times in durations_s.items()]
+    rows = [row for label, times in durations_s.items() for row in rows_beside_dockerd(label, "s", times)]
     return Section(NAME, "Builds with a single user ID", rows, facts=_describe_method(root))
 
 
@@ -97,7 +100,7 @@ def _describe_method(root: Path) -> str:
         f"layer. pip and npm each install one local package of generated text files. apt-get installs {count} local "
         f"packages, which are {', '.join(PACKAGES)} and their dependencies. The client is `docker` "
         f"{version('docker', '--version')} with buildx {version('docker', 'buildx', 'version')}. The engines take "
-        "turns at going first, and pending writes are flushed to disk before each measurement."
+        f"turns at going first, and pending writes are flushed to disk before each measurement. {ABOUT_PTRACE}"
     )
 
 
@@ -141,18 +144,22 @@ def _download(root: Path, packages: tuple[str, ...], name: str) -> Path:
     return (root / "var/cache/apt/archives").rename(root / name)
 
 
-def start_with_one_id(stack: ExitStack, base: Path) -> tuple[Daemon, Computer]:
-    """Start the cluster of a user without subordinate IDs, and link its Docker socket into ``base``."""
-    computer = stack.enter_context(Computer(has_ids=False))
+def start_with_one_id(stack: ExitStack, path: Path) -> dict[Daemon, Computer]:
+    """Start a cluster with each of ISOLATIONS, for users without subordinate IDs. Their sockets are below ``path``."""
+    return dict(_start_cluster(stack, path / isolation, isolation) for isolation in ISOLATIONS)
+
+
+def _start_cluster(stack: ExitStack, base: Path, isolation: str) -> tuple[Daemon, Computer]:
+    computer = stack.enter_context(Computer(has_ids=False, isolation=isolation))
     stack.callback(computer.run, "ctl", "down", "--purge", check=False)
     computer.ctl("up")
     host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
     base.mkdir()
     (base / "docker.sock").symlink_to(host.removeprefix("unix://"))
-    return Daemon(base, "knarr.cri_runtime.engine"), computer
+    return Daemon(base, "knarr.cri_runtime.engine", ISOLATIONS[isolation]), computer
 
 
-def _create_base(root: Path, path: Path, daemons: tuple[Daemon, Daemon]) -> None:
+def _create_base(root: Path, path: Path, daemons: Sequence[Daemon]) -> None:
     """Give each daemon the image ``base``, which has the inputs of all steps. Raises Skip."""
     archive = path / "debian.tar"
     subprocess.run(["tar", "-cf", archive, "-C", root, "--numeric-owner", "--exclude=./dev/*", "."], check=True)
@@ -165,10 +172,15 @@ def _create_base(root: Path, path: Path, daemons: tuple[Daemon, Daemon]) -> None
     for number in range(C_FILES):
         (context / f"c/file{number}.c").write_text(C_SOURCE.format(number))
     (context / "Dockerfile").write_text(BASE)
-    for daemon in daemons:
+    (path / "project/Dockerfile").write_text("FROM base\nRUN true\n")
+
+    def prepare(daemon: Daemon) -> None:
         daemon.run("docker", "import", archive, "debian:bench")
         daemon.run("docker", "build", "--quiet", "--tag=base", context)
-        _time_step(daemon, "true", 0)  # an engine may unpack the layers only when a step needs them
+        daemon.run("docker", "build", "--network=none", ".")  # an engine may unpack layers only when a step needs them
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(prepare, daemons))
 
 
 def _write_wheel(directory: Path, destination: Path) -> None:

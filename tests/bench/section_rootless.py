@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 from bench.processes import folder, need, need_root, version, wait_until
 from bench.report import Row, Section
-from bench.section_docker import Daemon, dockerd_name, start_dockerd
-from bench.section_owners import start_with_one_id
+from bench.section_docker import Daemon, in_turn, rows_beside_dockerd, start_dockerd
+from bench.section_owners import ABOUT_PTRACE, start_with_one_id
 from bench.section_sizes import time_steps
 
 NAME = "rootless"
@@ -22,24 +22,28 @@ def run(rounds: int, seconds: float) -> Section:
     need("docker", "dockerd", "containerd", "runc", "iptables", "setpriv", "busybox", "redis-server", "redis-benchmark")
     with folder() as path, ExitStack() as stack:
         (path / "project").mkdir()
-        knarr, computer = start_with_one_id(stack, path / "knarr")
+        computers = start_with_one_id(stack, path)
+        (knarr, computer), *_ = computers.items()
         dockerd = start_dockerd(stack, path / "docker", "--storage-driver=overlay2")
         computer.ctl("image", "from-host", "busybox", "--tag", "base")
         computer.ctl("image", "from-host", "redis-server", "--tag", "redis:bench")
         knarr.run("docker", "save", "-o", path / "images.tar", "base", "redis:bench")
-        dockerd.run("docker", "load", "-i", path / "images.tar")
-        hosts = {knarr: computer.pid, dockerd: int((dockerd.base / "pid").read_text())}
-        rows = [*_measure_port(hosts, rounds), *time_steps(knarr, dockerd, path, rounds)]
+        hosts = {daemon: computer.pid for daemon, computer in computers.items()}
+        hosts[dockerd] = int((dockerd.base / "pid").read_text())
+        for daemon in hosts.keys() - {knarr}:
+            daemon.run("docker", "load", "-i", path / "images.tar")
+        rows = [*_measure_port(hosts, rounds), *time_steps([*hosts], path, rounds)]
     facts = (
         "knarr runs as a user without subordinate IDs, and dockerd as root with overlay2. Redis "
         f"{version('redis-server', '--version')} is published on 127.0.0.1, and gets {REQUESTS:,} GET requests from "
-        "`redis-benchmark`. The other rows repeat [Docker at realistic sizes](#docker-at-realistic-sizes)."
+        "`redis-benchmark`. The other rows repeat [Docker at realistic sizes](#docker-at-realistic-sizes). "
+        f"{ABOUT_PTRACE}"
     )
     return Section(NAME, "Docker with a single user ID", rows, facts=facts)
 
 
 def _measure_port(hosts: dict[Daemon, int], rounds: int) -> list[Row]:
-    """Measure Redis on both engines. ``hosts`` maps each engine to a process in the network of its host."""
+    """Measure Redis on each engine. ``hosts`` maps each engine to a process in the network of its host."""
     for daemon, pid in hosts.items():
         daemon.run("docker", "run", "--detach", "--pull=never", "--publish=127.0.0.1:6379:6379", "redis:bench", *REDIS)
         wait_until(lambda pid=pid: "PONG" in _run_on_host(pid, "redis-cli", "ping"), "Redis")
@@ -47,13 +51,12 @@ def _measure_port(hosts: dict[Daemon, int], rounds: int) -> list[Row]:
     for label, clients in CLIENTS.items():
         rates = {daemon: [] for daemon in hosts}
         for number in range(rounds):
-            for daemon in reversed(hosts) if number % 2 else hosts:
+            for daemon in in_turn([*hosts], number):
                 flags = "--csv", "-t", "get", "-n", str(REQUESTS), "-c", str(clients)
                 [result] = csv.DictReader(_run_on_host(hosts[daemon], "redis-benchmark", *flags).splitlines())
                 rates[daemon].append(float(result["rps"]))
-        rows.append(
-            Row(f"Requests to Redis through a published port, from {label}", "/s", *rates.values(), dockerd_name())
-        )
+        measure = f"Requests to Redis through a published port, from {label}"
+        rows += rows_beside_dockerd(measure, "/s", rates, higher_is_better=True)
     for daemon in hosts:
         daemon.clear()
     return rows

@@ -4,13 +4,14 @@ import os
 import random
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.processes import folder, version
 from bench.report import Row, Section, median, quantity
-from bench.section_docker import Daemon, dockerd_name, start_engines
+from bench.section_docker import Daemon, in_turn, rows_beside_dockerd, start_engines
 from bench.section_images import SETTLE_S
 
 NAME = "sizes"
@@ -89,12 +90,15 @@ STEPS = (
 def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     with folder() as path, ExitStack() as stack:
-        rows = time_steps(*start_engines(stack, path, "--storage-driver=overlay2"), path, rounds)
+        rows = time_steps(start_engines(stack, path, "--storage-driver=overlay2"), path, rounds)
     return Section(NAME, "Docker at realistic sizes", rows, facts=_describe_method())
 
 
-def time_steps(knarr: Daemon, dockerd: Daemon, path: Path, rounds: int) -> list[Row]:
-    """Time every step on both engines, with a new project below ``path`` in each round. Raises Skip."""
+def time_steps(daemons: Sequence[Daemon], path: Path, rounds: int) -> list[Row]:
+    """Time every step on each daemon, with a new project below ``path`` in each round. Raises Skip.
+
+    The last daemon is dockerd.
+    """
     copies_s = []
     results = []
     for number in range(rounds):
@@ -102,16 +106,13 @@ def time_steps(knarr: Daemon, dockerd: Daemon, path: Path, rounds: int) -> list[
         write_project(project, random.Random(number))
         time.sleep(SETTLE_S)  # the previous round ended by deleting many files
         copies_s.append(_time_copy(project, path / f"copy{number}"))
-        order = (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr)
+        order = in_turn(daemons, number)
         results.append({step: _time_step(step, project, order) for step in STEPS})
     limit = f"A plain `cp -a` of the project, followed by `sync`, takes {quantity(median(copies_s), 's')}."
-    peer = dockerd_name()
     rows = []
     for step in STEPS:
-        ours = [result[step][knarr] for result in results]
-        theirs = [result[step][dockerd] for result in results]
-        note = limit if step is FIRST_BUILD else ""
-        rows.append(Row(step.label, "s", ours, theirs, peer, higher_is_better=False, note=note))
+        durations_s = {daemon: [result[step][daemon] for result in results] for daemon in daemons}
+        rows += rows_beside_dockerd(step.label, "s", durations_s, note=limit if step is FIRST_BUILD else "")
     return rows
 
 
@@ -129,7 +130,7 @@ def _describe_method() -> str:
     )
 
 
-def _time_step(step: Step, project: Path, daemons: tuple[Daemon, Daemon]) -> dict[Daemon, float]:
+def _time_step(step: Step, project: Path, daemons: Sequence[Daemon]) -> dict[Daemon, float]:
     """Run a step on the daemons in the given order, and return the seconds that each one took."""
     if step.follows_edit:
         (project / "index.js").write_text(os.urandom(8).hex())

@@ -8,10 +8,12 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.processes import PYTHON, folder, naming, need, need_root, network_namespace, pss_mib, version
 from bench.report import Row, Section, Skip
 from bench.section_docker import dockerd_name, start_dockerd
+from bench.section_owners import ABOUT_PTRACE, ISOLATIONS
 
 NAME = "suite"
 USER = 54321
@@ -72,46 +74,76 @@ ENTRYPOINT ["sh", "/entrypoint.sh"]
 REDIS = 'FROM redis:base\nENTRYPOINT ["redis-server", "--protected-mode", "no"]\n'
 
 
+class Side(NamedTuple):
+    """How to run the suite on one engine: what precedes pytest's command, pytest's flags, and the directory."""
+
+    prefix: Sequence[str]
+    flags: Sequence[str]
+    home: Path
+
+
 def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need_root()
     need("docker", "dockerd", "containerd", "runc", "iptables", "redis-server", "psql", "gosu", "setpriv")
     with folder() as path, ExitStack() as stack:
         path.chmod(0o755)
-        home = path / "home"
-        (home / "t").mkdir(parents=True)
-        for directory in (home, home / "t"):
-            os.chown(directory, USER, USER)
-        user = [*stack.enter_context(network_namespace()), "setpriv", f"--reuid={USER}", f"--regid={USER}"]
-        user += ["--clear-groups", "env", "-i", f"PATH={os.environ['PATH']}", f"HOME={home}"]
-        stack.callback(subprocess.run, [*user, PYTHON, "-m", "knarr.ctl", "down", "--purge"], capture_output=True)
-        create_images(user, home)
+        host = stack.enter_context(network_namespace())
+        sides = [_prepare_user(stack, host, path / isolation, isolation) for isolation in ISOLATIONS]
+        first = sides[0]
+        create_images(first.prefix, first.home)
+        for side in sides[1:]:
+            _ctl(side.prefix, side.home, "image", "load", f"--input={first.home}/images.tar")
+            _ctl(side.prefix, side.home, "down")
         dockerd = start_dockerd(stack, path / "docker")
         (path / "project").mkdir()
-        dockerd.run("docker", "load", "-i", home / "images.tar")
+        dockerd.run("docker", "load", "-i", first.home / "images.tar")
         root = ["nsenter", "-n", "-t", (dockerd.base / "pid").read_text(), "env"]
         root += [f"DOCKER_HOST=unix://{dockerd.base}/docker.sock", "TESTCONTAINERS_RYUK_DISABLED=true"]
         root += ["TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1", "TESTCONTAINERS_CONNECTION_MODE=docker_host"]
-        (home / "test_suite.py").write_text(SUITE)
-        sides = ((user, ["--knarr-docker"]), (root, []))
+        sides.append(Side(root, [], first.home))
+        for side in sides:
+            _time(_pytest(side, "SCOPE=session"), side.home)
         rows = []
         for scope, label in SCOPES.items():
-            times = [[_time(_pytest(*side, f"SCOPE={scope}"), home) for side in sides] for _ in range(rounds + 1)]
-            ours, theirs = zip(*times[1:], strict=True)
-            rows.append(Row(f"Time for ten tests {label}", "s", ours, theirs, dockerd_name(), False))
-        ours_mib, their_mib = (
-            _memory(_pytest(*side, "SCOPE=session", "PAUSE=1"), home, dockerd.base) for side in sides
-        )
-        rows.append(Row("Memory used by the engine's processes", "MiB", [ours_mib], [their_mib], dockerd_name(), False))
+            times = [[_time(_pytest(side, f"SCOPE={scope}"), side.home) for side in sides] for _ in range(rounds)]
+            rows += _rows(f"Time for ten tests {label}", "s", times)
+        sizes = [_memory(_pytest(side, "SCOPE=session", "PAUSE=1"), side.home, dockerd.base) for side in sides]
+        rows += _rows("Memory used by the engine's processes", "MiB", [sizes])
     facts = (
         f"Five tests use Redis {version('redis-server', '--version')} and five use PostgreSQL "
         f"{version('psql', '--version')}, through testcontainers-python. The images are made from the host's programs, "
-        "and both engines already have them. knarr runs as a user with a single ID, and its time includes starting the "
+        "and all engines already have them. knarr runs as a user with a single ID, and its time includes starting the "
         "engine, whose files are removed afterwards. dockerd is already running, as root, and Ryuk is turned off. "
-        "An unmeasured first round fills the page cache. Memory is measured while both containers run, and excludes "
-        "pytest and the databases."
+        "An unmeasured first run fills the page cache. Memory is measured while both containers run, and excludes "
+        f"pytest and the databases. {ABOUT_PTRACE}"
     )
     return Section(NAME, "A test suite with Testcontainers", rows, facts=facts)
+
+
+def _prepare_user(stack: ExitStack, host: Sequence[str], home: Path, isolation: str) -> Side:
+    """Create a home directory with the suite. ``host`` is the command prefix that enters the user's network."""
+    (home / "t").mkdir(parents=True)
+    for directory in (home, home / "t"):
+        os.chown(directory, USER, USER)
+    (home / "test_suite.py").write_text(SUITE)
+    user = [*host, "setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
+    user += ["env", "-i", f"PATH={os.environ['PATH']}", f"HOME={home}", f"KNARR_ISOLATION={isolation}"]
+    stack.callback(subprocess.run, [*user, PYTHON, "-m", "knarr.ctl", "down", "--purge"], capture_output=True)
+    return Side(user, ["--knarr-docker"], home)
+
+
+def _rows(label: str, unit: str, rounds: Sequence[Sequence[float]]) -> list[Row]:
+    """Return a row for each of ISOLATIONS. Each round has a figure for each of them, followed by that of dockerd."""
+    *ours, theirs = zip(*rounds, strict=True)
+    return [
+        Row(label + suffix, unit, figures, theirs, dockerd_name(), False)
+        for suffix, figures in zip(ISOLATIONS.values(), ours, strict=True)
+    ]
+
+
+def _ctl(user: Sequence[str], home: Path, *words: str | Path) -> None:
+    _time([*user, PYTHON, "-m", "knarr.ctl", *map(str, words)], home)
 
 
 def create_images(user: Sequence[str], home: Path) -> None:
@@ -123,7 +155,7 @@ def create_images(user: Sequence[str], home: Path) -> None:
 
     def ctl(*words: str | Path, dockerfile: str = "") -> None:
         (home / "t/Dockerfile").write_text(dockerfile)
-        _time([*user, PYTHON, "-m", "knarr.ctl", *map(str, words)], home)
+        _ctl(user, home, *words)
 
     (home / "t/entrypoint.sh").write_text(ENTRYPOINT)
     includes = [f"--include={path}" for path in (programs.parent, "/usr/share/postgresql", "/usr/share/zoneinfo")]
@@ -136,10 +168,10 @@ def create_images(user: Sequence[str], home: Path) -> None:
     ctl("down")
 
 
-def _pytest(prefix: Sequence[str], flags: Sequence[str], *variables: str) -> list[str]:
+def _pytest(side: Side, *variables: str) -> list[str]:
     """Return a command that runs the suite, without the plugins that only knarr's own tests need."""
     pytest = [PYTHON, "-m", "pytest", "-qs", "-p", "knarr.pytest_plugin", "-p", "no:cacheprovider", "test_suite.py"]
-    return [*prefix, *variables, "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", *pytest, *flags]
+    return [*side.prefix, *variables, "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", *pytest, *side.flags]
 
 
 def _time(command: Sequence[str], home: Path) -> float:
