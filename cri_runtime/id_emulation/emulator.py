@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 
 from knarr.cri_runtime.id_emulation.files import mount_id
-from knarr.cri_runtime.id_emulation.kernel import KernelFiles, KernelProcesses, KernelSockets
+from knarr.cri_runtime.id_emulation.kernel import KernelFiles, KernelIpc, KernelProcesses, KernelSockets
 from knarr.cri_runtime.id_emulation.mounts import MountedContainer, Mounts
 from knarr.cri_runtime.id_emulation.paths import Entered, KernelPaths
 from knarr.cri_runtime.id_emulation.tracer import PodTracer
@@ -91,12 +91,14 @@ class _Pod:
         self._threads = Threads(peers)
         self._tracer = PodTracer(self._threads)
         self._entered = Entered()
+        self._ipc = KernelIpc()
         self.server = server.Server(sock, self._tracer, self._admit)
 
     def _admit(self, pid: int, credentials: Credentials, fd: int, fields: dict[str, Any]) -> None:
         try:
             mounts = _read_mounts(pid, fields["mounts"])
-            paths, processes = KernelPaths(mounts, self._entered), KernelProcesses(mounts, self._tracer.give_way)
+            paths = KernelPaths(mounts, self._entered)
+            processes = KernelProcesses(mounts, self._ipc, self._tracer.give_way)
             container = MountedContainer(paths, KernelFiles(), processes, KernelSockets(), is_native=True)
             container.mounts = mounts
             thread = Thread(pid, credentials, container, self._threads)

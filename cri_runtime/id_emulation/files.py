@@ -13,7 +13,6 @@ from knarr.cri_runtime.syscalls.results import Unknown
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.linux.constants import AT_EMPTY_PATH, O_PATH
 from knarr.linux.libc import check, prepared_syscall
-from knarr.linux.owner_records import Record
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -82,11 +81,6 @@ class KernelFile(File):
             is_in_root = self.st.st_dev == mounts.root_device
             self._kind = RECORDED if is_in_root else mounts.kind_of(mount_id(self._fd), self._inhabitant.tid)
         return self._kind
-
-    def _read_record(self) -> Record:
-        mounts = mounts_of(self._inhabitant)
-        read = super()._read_record
-        return mounts.records.get(self.st, read) if self.st.st_dev == mounts.root_device else read()
 
     @property
     def is_top_of_proc(self) -> bool:

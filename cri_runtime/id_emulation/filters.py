@@ -10,7 +10,7 @@ from knarr.cri_runtime.linux import bpf
 from knarr.cri_runtime.linux.bpf import Profile, Rule
 from knarr.cri_runtime.linux.seccomp_profiles import ABIS
 from knarr.cri_runtime.syscalls import table
-from knarr.cri_runtime.syscalls.filters import IPC_OWNERS, rules_for
+from knarr.cri_runtime.syscalls.filters import rules_for
 
 _ANSWERED = (
     # Make these calls fail with ENOSYS, because they would access files without the emulator's checks. Programs then
@@ -25,5 +25,5 @@ _ANSWERED = (
 @functools.cache
 def program(machine: str) -> bytes:
     """Return the filter as a BPF program."""
-    rules = *rules_for(table.WITH_NAMESPACES_32, bpf.USER_NOTIF), *IPC_OWNERS, *_ANSWERED
+    rules = *rules_for(table.WITH_NAMESPACES_32, bpf.USER_NOTIF), *_ANSWERED
     return bpf.assemble(Profile(bpf.ALLOW, rules, tuple(ABIS.values())), machine)

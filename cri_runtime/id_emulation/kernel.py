@@ -56,14 +56,43 @@ class KernelFiles:
         thread.after_exec = thread.credentials.execute(privileges_of(file))
 
 
+class KernelIpc:
+    """Implements the protocol ``IpcRecords`` for the IPC namespace of this process, which is the pod's."""
+
+    def __init__(self) -> None:
+        self._namespace = procfs.namespace("self", "ipc")
+        self._records: dict[tuple[str, int], bytes] = {}
+
+    def serves(self, thread: Thread) -> bool:
+        return procfs.namespace(thread.tid, "ipc") == self._namespace
+
+    def real_key(self, key: int) -> int:
+        return key
+
+    def read(self, kind: str, number: int) -> bytes:
+        return self._records.get((kind, number), b"")
+
+    def write(self, kind: str, number: int, record: bytes) -> None:
+        self._records[kind, number] = record
+
+    def forget(self, kind: str, number: int) -> None:
+        del self._records[kind, number]
+
+    def shows(self, kind: str, number: int) -> bool:
+        return True
+
+
 class KernelProcesses:
     """Implements the protocol ``Processes``, and handles the calls that change namespaces and mounts.
 
     ``give_way`` handles a debugger's request to trace a thread.
     """
 
-    def __init__(self, mounts: Mounts, give_way: Callable[..., int | None]) -> None:
+    apply = _leave_to_kernel
+
+    def __init__(self, mounts: Mounts, ipc: KernelIpc, give_way: Callable[..., int | None]) -> None:
         self._mounts = mounts
+        self.ipc = ipc
         self.give_way = give_way
 
     def find(self, viewer: Thread, tid: int) -> Thread | None:

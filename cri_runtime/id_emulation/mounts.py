@@ -1,6 +1,6 @@
 """Classifies a container's mounts, because the owner that a file appears to have depends on its mount."""
 
-from knarr.cri_runtime.id_emulation.record_cache import RecordCache
+from knarr.cri_runtime.id_emulation.peeking import RootRecords
 from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED
 from knarr.cri_runtime.syscalls.threads import Container, Thread
 from knarr.linux import procfs
@@ -25,7 +25,7 @@ class Mounts:
         to their kinds. Any other mount is classified when it is first used.
         """
         self.root_device = root_device
-        self.records = RecordCache()
+        self.records = RootRecords(root_device)
         """The owner records of the files on ``root_device``."""
         self.has_foreign = False
         self._given = given

@@ -13,13 +13,16 @@ import time
 
 from knarr.cri_runtime.id_emulation.files import KernelFile, open_descriptor
 from knarr.cri_runtime.id_emulation.mounts import Mounts
+from knarr.cri_runtime.id_emulation.peeking import Peek
 from knarr.cri_runtime.syscalls.files import File, Place
+from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import Credentials, require
 from knarr.cri_runtime.syscalls.model.permissions import SEARCHES_ALL
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.libc import prepared_syscall
+from knarr.linux.owner_records import Record
 
 _ENTERED_S = 1.0
 """How long, in seconds, the emulator remembers that a thread may enter all directories of a path.
@@ -54,6 +57,8 @@ class KernelPaths:
     def __init__(self, mounts: Mounts, entered: Entered) -> None:
         self._mounts = mounts
         self._entered = entered
+        self._has_changed_root = False
+        """Whether a thread has called chroot(2). From outside, ".." would lead out of its root."""
 
     def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> KernelFile:
         return KernelFile(_open_start(thread, fd, b"."), thread, who or thread.credentials, thread)
@@ -74,6 +79,25 @@ class KernelPaths:
                 if not (follows and stat.S_ISLNK(file.mode)):
                     return file
         return self.locate(thread, dirfd, path, follows or path.endswith(b"/"), None, who).existing()
+
+    def peek(self, thread: Thread, dirfd: int, path: bytes | None, read: Peek) -> Record | None:
+        if self._mounts.has_foreign or self._has_changed_root or not self._mounts.records.is_promising():
+            return None
+        dirfd &= INT
+        if path and path[0] == _SLASH:
+            start = b"/proc/%d/root" % thread.tid
+        else:
+            start = b"/proc/%d/cwd" % thread.tid if dirfd == CWD else b"/proc/%d/fd/%d" % (thread.tid, dirfd)
+        if path is None:
+            return self._mounts.records.find(start, 0, read)
+        who = thread.credentials
+        if not path or path[-1] == _SLASH or path.startswith(b"/proc/"):
+            return None
+        try:
+            may_enter = who.effective & SEARCHES_ALL or self._entered.has(self._key(who, os.stat(start), path))
+        except OSError:
+            return None
+        return self._mounts.records.find(b"%s/%s" % (start, path), AT_SYMLINK_NOFOLLOW, read) if may_enter else None
 
     def locate(
         self,
@@ -108,7 +132,7 @@ class KernelPaths:
         self._entered.keys.clear()
 
     def change_root(self, directory: KernelFile) -> None:
-        return None
+        self._has_changed_root = True
 
 
 def _open_start(thread: Thread, dirfd: int, path: bytes) -> int:

@@ -11,6 +11,8 @@ from knarr.cri_runtime.linux.process import install_filter
 _NEW_LISTENER, _WAIT_KILLABLE = 8, 32
 _RECV, _SEND, _ADDFD = 0xC0502100, 0xC0182101, 0x40182103
 _SET_FLAGS, _SYNC_WAKE_UP = 0x40082104, 1
+_SAMPLE_CALLS, _TURNS_IN_PARALLEL = 256, 16
+"""If the caller changes this often within this many calls, several threads are busy at once."""
 _CONTINUE = 1
 _ADD_AND_SEND = 2
 _NOTIFICATION = struct.Struct("<QI4xiI8x6Q")
@@ -40,15 +42,28 @@ class Listener:
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
-        # _SYNC_WAKE_UP (Linux 6.6) lets the kernel switch directly between the calling thread and the listener.
+        self._caller = self._turns = 0
+        """The thread that has made the last call, and how often that has changed during the current sample."""
+        self._choose_wake_up()
+
+    def _choose_wake_up(self) -> None:
+        # _SYNC_WAKE_UP (Linux 6.6) wakes the listener on the caller's CPU, and the caller on the listener's. That is
+        # fastest for one caller, but it would gather all callers of a parallel build on one CPU.
         with suppress(OSError):
-            fcntl.ioctl(fd, _SET_FLAGS, _SYNC_WAKE_UP)
+            fcntl.ioctl(self.fd, _SET_FLAGS, _SYNC_WAKE_UP if self._turns < _TURNS_IN_PARALLEL else 0)
+        self._turns = 0
 
     def receive(self) -> tuple[int, ...]:
         """Wait for a call. Return its notification ID, thread ID, call number, architecture and six arguments."""
         data = bytearray(_NOTIFICATION.size)
         fcntl.ioctl(self.fd, _RECV, data)
-        return _NOTIFICATION.unpack(data)
+        fields = _NOTIFICATION.unpack(data)
+        if fields[1] != self._caller:
+            self._caller = fields[1]
+            self._turns += 1
+        if not fields[0] % _SAMPLE_CALLS:  # the kernel numbers the notifications consecutively
+            self._choose_wake_up()
+        return fields
 
     def execute(self, call: int) -> None:
         """Let the kernel execute the call."""

@@ -8,9 +8,11 @@ from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation import container_files, programs, space, terminals
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
+from knarr.cri_runtime.ptrace_isolation.long_paths import inside
 from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
 from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
+from knarr.cri_runtime.ptrace_isolation.watches import Watches
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC
 from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
@@ -31,12 +33,15 @@ _MULTIPLEXER, _TIOCGPTN = os.makedev(5, 2), 0x80045430
 class UnionFiles:
     """Implements the protocol ``Files``."""
 
-    def __init__(self, paths: UnionPaths, listings: Listings, originals: OpenOriginals, views: ProcViews) -> None:
+    def __init__(
+        self, paths: UnionPaths, listings: Listings, originals: OpenOriginals, views: ProcViews, watches: Watches
+    ) -> None:
         self._paths = paths
         self._union = paths.union
         self._listings = listings
         self._originals = originals
         self._views = views
+        self._watches = watches
         self.terminals = terminals.Terminals()
         container_files.hide_foreign_terminals(paths.union, self.terminals)
 
@@ -48,9 +53,13 @@ class UnionFiles:
     def open(self, file: LayerFile, flags: int) -> Result:
         if file.node.mount in self._paths.overlaps.mounts:
             self._paths.overlaps.note(file.node.mount, file.st)
-        if stat.S_ISREG(file.mode) and not flags & O_PATH:
+        is_regular = stat.S_ISREG(file.mode) and not flags & O_PATH
+        if is_regular and flags & _WRITING:
+            require(not programs.is_running(file), errno.ETXTBSY)
+            file = file.writable()
+        self._paths.note_if_deep(file.node, file.st)
+        if is_regular:
             if flags & _WRITING:
-                file = file.writable()
                 # The kernel would clear the file's capabilities at the first write, which the tracer does not see.
                 file.drop_capabilities()
                 _expect_writes(file)
@@ -89,7 +98,7 @@ class UnionFiles:
 
     def create(self, directory: LayerFile, name: bytes, flags: int, mode: int) -> Steps:
         _expect_writes(directory)
-        host = directory.writable().node.upper + b"/" + name
+        host = inside(directory.writable().node.upper) + name
         # If a symbolic link appears at this name in the meantime, the kernel would follow it on the host.
         steps = self.forward(directory.thread, "openat", AT_FDCWD, host, flags | os.O_NOFOLLOW, mode)
         overlaps = directory.node.mount in self._paths.overlaps.mounts
@@ -140,7 +149,11 @@ class UnionFiles:
             self._union.watched.add(file.node.upper)
         if not stat.S_ISLNK(file.mode):  # the host path of a pinned file is a link in /proc
             mask &= ~IN_DONT_FOLLOW
-        return self.forward(file.thread, "inotify_add_watch", fd, file, mask)
+        node, steps = file.node, self.forward(file.thread, "inotify_add_watch", fd, file, mask)
+        if not (node.lowers and node.in_upper and node.mount.workspace):
+            return steps
+        self._union.muted = self._watches.muted
+        return self._watches.add(file.thread, fd, node.upper, steps, node.mount.workspace)
 
     def use_xattr(self, file: LayerFile, call: str, name: bytes, args: tuple[int, ...]) -> Steps:
         # ACLs are refused, because an ACL would change the file's mode on disk, and cannot refer to emulated users.

@@ -11,7 +11,7 @@ from knarr.cri_runtime.linux import bpf
 from knarr.cri_runtime.linux.bpf import Profile, Rule
 from knarr.cri_runtime.linux.seccomp_profiles import DENY
 from knarr.cri_runtime.syscalls import table
-from knarr.cri_runtime.syscalls.filters import IPC_OWNERS, equals, rules_for
+from knarr.cri_runtime.syscalls.filters import equals, rules_for
 from knarr.linux.constants import AF_NETLINK
 
 TIOCSTI = 0x5412
@@ -34,7 +34,6 @@ def program(machine: str) -> bytes:
     )
     rules = (
         *rules_for(table.WITH_PTRACE, bpf.TRACE),
-        *IPC_OWNERS,
         *_SOCKETS,
         Rule(("ioctl",), DENY, (equals(1, TIOCSTI),)),
         Rule((*table.HARMLESS.split(), *otherwise_harmless)),

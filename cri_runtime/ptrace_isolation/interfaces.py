@@ -67,8 +67,8 @@ def control(netns: str, thread: Thread, request: int, address: int) -> int | Non
             memory.write(thread.tid, buffer, data)
         memory.write(thread.tid, address, _BUFFER.pack(len(data), buffer))
         return 0
-    require(request in _values(interfaces[0]), errno.ENOTSUP if request == _ETHTOOL else errno.EPERM)
     name, value = _REQUEST.unpack(memory.read(thread.tid, address, _REQUEST.size))
+    require(request in _values(interfaces[0]), errno.ENOTSUP if request == _ETHTOOL else errno.EPERM)
     for row in interfaces:
         answer = _values(row)[request]
         if value.startswith(answer) if request == _NAME else name.partition(b"\0")[0] == row.name.encode():

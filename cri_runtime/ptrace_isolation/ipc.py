@@ -1,21 +1,21 @@
-"""Gives each pod its own System V IPC keys and objects, although all of them are in the host's IPC namespace.
+"""Gives each pod its own System V IPC objects and POSIX message queues, although they are in the host's namespace.
 
-A directory beside the pod's /dev/shm has an empty file for each object that one of the pod's containers has created.
+A directory beside the pod's /dev/shm has a file with the record of each object that the pod has created.
 Docker containers that share their IPC namespace also share /dev/shm, and therefore use the same directory.
 """
 
-import errno
 import fcntl
 import os
 import zlib
 from contextlib import suppress
 
+from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.results import Steps
-from knarr.cri_runtime.syscalls.walk import INT
+from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
-_IPC_CREAT = 0o1000
+_NAME_MAX = 255
 
 
 def directory_for(shm: str) -> str:
@@ -24,40 +24,55 @@ def directory_for(shm: str) -> str:
 
 
 class IpcObjects:
-    """A pod's IPC objects, as one of its tracers sees them. Each method takes "shmget", "semget" or "msgget"."""
+    """A pod's IPC objects, as one of its tracers sees them. Implements the protocol ``IpcRecords``."""
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
         self._key_mask = zlib.crc32(os.fsencode(directory))
 
-    def get(self, call: str, key: int, *args: int) -> Steps | None:
-        """Handle one of those three calls, by translating the key and recording a new object."""
-        return self._get(call, key & INT, args) if self._directory else None
+    def serves(self, thread: Thread) -> bool:
+        return bool(self._directory)
 
-    def _get(self, call: str, key: int, args: tuple[int, ...]) -> Steps:
-        own_key = key and key ^ self._key_mask
-        flags = args[0 if call == "msgget" else 1]
-        # Mode 0600 is enough, because all of the container's users are the same user on the host.
-        private = flags & ~0o777 | 0o600
-        result = yield (call, own_key, private) if call == "msgget" else (call, own_key, args[0], private)
-        if result >= 0 and (flags & _IPC_CREAT or not key):
-            os.close(os.open(self._record(call, result), os.O_CREAT, 0o600))
+    def real_key(self, key: int) -> int:
+        return key and key ^ self._key_mask
+
+    def read(self, kind: str, number: int) -> bytes:
+        with suppress(FileNotFoundError), open(self._record(kind, number), "rb", buffering=0) as file:
+            return file.read()
+        return b""
+
+    def write(self, kind: str, number: int | str, record: bytes) -> None:
+        # The file is not truncated, so that the pod's other tracers never read a part of a record.
+        with Held(os.open(self._record(kind, number), os.O_CREAT | os.O_WRONLY, 0o600)) as fd:
+            os.write(fd, record)
+
+    def forget(self, kind: str, number: int | str) -> None:
+        with suppress(FileNotFoundError):  # another container has removed the object too
+            os.unlink(self._record(kind, number))
+
+    def shows(self, kind: str, number: int) -> bool:
+        return not self._directory or os.path.exists(self._record(kind, number))
+
+    def use_queue(
+        self, thread: Thread, call: str, address: int, flags: int, _mode: int, attributes: int, *_: int
+    ) -> Steps:
+        """Handle "mq_open" or "mq_unlink", by translating the queue's name and recording a new queue."""
+        name = memory.read_string(thread.tid, address)
+        # The kernel refuses the other names with the right error.
+        is_translated = (
+            self._directory and 0 < len(name) <= _NAME_MAX and b"/" not in name and name not in (b".", b"..")
+        )
+        if is_translated:
+            name = b"knarr-%08x-%08x-%s" % (self._key_mask, zlib.crc32(name), name[:200])
+        result = yield call, thread.scratch.put(name), flags, 0o600, attributes
+        if result >= 0 and is_translated and call == "mq_open":
+            self.write("mq", os.fsdecode(name), b"")
+        elif result >= 0 and is_translated:
+            self.forget("mq", os.fsdecode(name))
         return result
 
-    def shows(self, call: str, number: int) -> bool:
-        """Return whether the object with the ID ``number`` belongs to the pod."""
-        return not self._directory or os.path.exists(self._record(call, number))
-
-    def forget(self, call: str, number: int) -> None:
-        """Prepare for the removal of an object. Raises OSError if the object does not belong to the pod."""
-        try:
-            if self._directory:
-                os.unlink(self._record(call, number))
-        except FileNotFoundError:
-            raise OSError(errno.EINVAL, "no such object") from None
-
-    def _record(self, call: str, number: int) -> str:
-        return f"{self._directory}/{call}-{number}"
+    def _record(self, kind: str, number: int | str) -> str:
+        return f"{self._directory}/{kind}get-{number}"
 
 
 def hold(directory: str) -> int:
@@ -77,6 +92,9 @@ def release(fd: int) -> None:
             os.unlink(name, dir_fd=fd)
             call, _, number = name.partition("-")
             with suppress(OSError):
+                if call == "mqget":
+                    syscall("mq_unlink", os.fsencode(number))
+                    continue
                 # The command is the third argument of semctl(2), but the second of shmctl(2) and msgctl(2). IPC_RMID is
                 # 0, so passing 0 for both arguments works for all three calls.
                 syscall(call.replace("get", "ctl"), int(number), 0, 0)

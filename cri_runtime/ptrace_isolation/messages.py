@@ -1,7 +1,9 @@
 """Finishes the system calls that send or receive a message with an address or with ancillary data."""
 
+import errno
 import socket
 import struct
+import time
 from contextlib import ExitStack, suppress
 from functools import partial
 
@@ -9,7 +11,7 @@ from knarr.cri_runtime.ptrace_isolation import ancillary, control_messages
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Socket
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     MESSAGE_BYTES,
-    count_one,
+    for_each_message,
     pack,
     parse,
     real_name,
@@ -24,6 +26,7 @@ from knarr.cri_runtime.syscalls.handlers.sockets import (
     find_socket,
     read_address,
 )
+from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
@@ -32,6 +35,7 @@ from knarr.network.loopback.cluster import REFUSED
 
 _NAME = struct.Struct("=QI")
 """The first two fields of ``struct msghdr``: a pointer to a socket address, and the length of that socket address."""
+_TIME = struct.Struct("=qq")
 _MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
 
 
@@ -105,11 +109,11 @@ class MessagingSockets(RoutedSockets):
         return header if translated == messages else control_messages.with_messages(thread, header, translated)
 
     def sendmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-        """Handle sendmmsg(2) by sending only the first message. Callers must already expect a partial send."""
-        if not count & INT:
-            return 0
-        result = yield from self._send(thread, fd, memory.read(thread.tid, messages, MESSAGE_BYTES), flags)
-        return count_one(thread, messages, result)
+        def send(_number: int, message: int) -> Steps:
+            return self._send(thread, fd, memory.read(thread.tid, message, MESSAGE_BYTES), flags)
+
+        self._known(thread, fd)
+        return for_each_message(thread, messages, count, send)
 
     def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
         (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))
@@ -146,11 +150,21 @@ class MessagingSockets(RoutedSockets):
         shown = parse(known.peer or self._shown(sender, is_sender=True))
         return self._network.own_address(shown[0]) if shown else LOCALHOST
 
-    def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-        """Handle recvmmsg(2) by receiving only one message."""
-        if not count & INT:
-            return 0
-        return count_one(thread, messages, (yield from self._receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))
+    def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, timeout: int, *_: int) -> Steps:
+        deadline = float("inf")
+        if timeout:
+            seconds, nanoseconds = _TIME.unpack(memory.read(thread.tid, timeout, _TIME.size))
+            require(seconds >= 0 and 0 <= nanoseconds < 10**9, errno.EINVAL)
+            deadline = time.monotonic() + seconds + nanoseconds / 10**9
+
+        def receive(number: int, message: int) -> Steps:
+            # Like the kernel, look at the clock only between two messages.
+            require(not number or time.monotonic() < deadline, errno.EAGAIN)
+            no_wait = socket.MSG_DONTWAIT if number and flags & _MSG_WAITFORONE else 0
+            return self._receive(thread, fd, message, flags & ~_MSG_WAITFORONE | no_wait)
+
+        self._known(thread, fd)
+        return for_each_message(thread, messages, count, receive)
 
     def _correct_sender(self, thread: Thread, fd: int, address: int, room: int, size: int) -> None:
         """Translate the sender's address in a buffer of ``room`` bytes. ``size`` points to its real length."""
@@ -165,6 +179,6 @@ class MessagingSockets(RoutedSockets):
             shown = known.peer or (pack(data, *recipient) if recipient else self._shown(data, is_sender=True))
             if parse(data) and not (known.peer or recipient or self._network.is_host):
                 remember(known.senders, shown, data)
-            if shown != data:
-                memory.write(thread.tid, address, shown[:room])
+            if shown != data:  # Go looks for a zero byte instead of using the length, so erase the real address
+                memory.write(thread.tid, address, shown.ljust(len(data), b"\0")[:room])
                 memory.write(thread.tid, size, LENGTH.pack(len(shown)))

@@ -6,6 +6,7 @@ import stat
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
+from knarr.cri_runtime.ptrace_isolation import long_paths
 from knarr.cri_runtime.ptrace_isolation.overlaps import Overlaps
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
@@ -30,6 +31,8 @@ The container sees all of its layers on one device, even if they are stored on d
 """
 _DELETED = b" (deleted)"
 """The end of a link in /proc if the file has lost that name. It may still have other names."""
+_DEEP_BYTES, _DEEP_FILES_MAX = 2048, 20_000
+"""The length of a path above which its host path may be too long, and how many such files the tracer remembers."""
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
 
@@ -77,6 +80,8 @@ class UnionPaths:
         self.removed = Mount(b"", b"", (b"/",))
         """A placeholder mount for files of the image that the container has removed but still has open."""
         self.removed.device = union.mounts[b""].device
+        self._deep: dict[tuple[int, int], Node] = {}
+        """Each open file whose host path may be too long for /proc, or else its directory, by device and inode."""
 
     def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> LayerFile:
         fd &= INT
@@ -111,6 +116,9 @@ class UnionPaths:
         if origin and walk.parent and self._is_constant(file.node, walk.parent):
             self.union.directories.put(key, file.node)
         return file
+
+    def peek(self, *_: object) -> None:
+        """There is no shortcut, because the kernel cannot resolve a path in the merged tree."""
 
     def locate(
         self,
@@ -190,6 +198,7 @@ class UnionPaths:
         node = self.descriptor(thread, CWD).node
         require(node.st.st_nlink and self.union.at(node.path), errno.ENOENT)
         path = (b"" if _is_below_root(thread, node.path) else b"(unreachable)") + _shown(thread, node.path) + b"\0"
+        require(len(path) <= memory.PATH_MAX, errno.ENAMETOOLONG)
         require(len(path) <= size, errno.ERANGE)
         memory.write(thread.tid, address, path)
         return len(path)
@@ -208,6 +217,8 @@ class UnionPaths:
         return _shown(thread, path) + (_DELETED if is_removed else b"")
 
     def _is_behind(self, node: Node, host: bytes) -> bool:
+        if len(node.path) > _DEEP_BYTES and not node.in_upper:  # the node may have another path for the same file
+            return os.path.samestat(node.st, os.lstat(host))
         return node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino
 
     def path_of(self, host: bytes, used: Mount | None = None) -> tuple[bytes, Mount, bool] | None:
@@ -240,7 +251,12 @@ class UnionPaths:
 
     def node_behind(self, link: bytes, owner: Thread | None = None) -> Node:
         """Return the file to which a link such as /proc/PID/fd/1 leads. ``owner`` is the thread that has the link."""
-        host = os.readlink(link)
+        try:
+            host = os.readlink(link)
+        except OSError as err:
+            if err.errno != errno.ENAMETOOLONG:
+                raise
+            return self._deep_node_behind(link)
         used = self.mount_behind(link, owner) if owner and self.overlaps.mounts else None
         key = (host,)
         if not used and (known := self.union.directories.get(key)):
@@ -258,6 +274,22 @@ class UnionPaths:
                 self.union.directories.put(key, node)
             return node
         return Node(path, self.removed, b"", False, (host,), st)
+
+    def note_if_deep(self, node: Node, st: os.stat_result) -> None:
+        """Remember where a file that is being opened is, if needed. For a new file, ``node`` is its directory."""
+        if len(node.path) > _DEEP_BYTES:
+            if len(self._deep) > _DEEP_FILES_MAX:
+                del self._deep[next(iter(self._deep))]
+            self._deep[st.st_dev, st.st_ino] = node
+
+    def _deep_node_behind(self, link: bytes) -> Node:
+        with suppress(NotADirectoryError, FileNotFoundError):
+            if (found := self.path_of(long_paths.path_of_directory(link))) and (node := self.union.at(found[0])):
+                return node
+        st = os.stat(link)
+        if (node := self._deep.get((st.st_dev, st.st_ino))) is None:
+            return Node(link, _ELSEWHERE, link, True, (), st)
+        return Node(node.path, node.mount, link, True, (), st) if node.in_upper else node
 
 
 def _shown(thread: Thread, path: bytes) -> bytes:
@@ -407,6 +439,8 @@ class LayerFile(File):
     def note_created(self, fd: int) -> None:
         if self.node.mount in self._paths.overlaps.mounts:
             self._paths.overlaps.note(self.node.mount, os.fstat(fd))
+        if len(self.node.path) > _DEEP_BYTES:
+            self._paths.note_if_deep(self.node, os.fstat(fd))
 
     def mode_on_disk(self, mode: int) -> int:
         return owner_records.usable_mode(mode) if self.keeps_owner else mode
@@ -415,7 +449,7 @@ class LayerFile(File):
         return mode & ~self.thread.directories.umask
 
     def is_direct(self, name: bytes) -> bool:
-        return name == b"." or self._paths.union.is_direct(self.node, name)
+        return len(self.node.path) <= _DEEP_BYTES and (name == b"." or self._paths.union.is_direct(self.node, name))
 
     def creating(self, creator: Viewer, name: bytes, has_steps: bool) -> AbstractContextManager[bytes]:
         if self.node.mount.tmpfs:

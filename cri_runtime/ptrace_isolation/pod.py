@@ -113,7 +113,9 @@ def _fence_in(spec: Spec, union: Union, netns: str) -> None:
     workspaces = [mount.workspace.directory for mount in mounts if mount.workspace]
     own = os.path.dirname(spec["upper"]), netns, ipc.directory_for(spec["shm"])
     node = spec["emulation"]["peers"], _table_of(spec)
-    fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node])
+    # Landlock lets a container open a message queue only if there is a rule for a mount of the queues' file system.
+    queues = [mount.target for mount in procfs.mounts() if mount.filesystem == "mqueue"]
+    fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node, *queues])
 
 
 def _table_of(spec: Spec) -> str:

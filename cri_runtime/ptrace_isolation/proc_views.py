@@ -53,7 +53,7 @@ class ProcViews:
         if parent == "sysvipc":
             header, *lines = _content(file).splitlines(keepends=True)
             shows = self._processes.ipc.shows
-            return header + b"".join(line for line in lines if shows(f"{name}get", int(line.split()[1])))
+            return header + b"".join(line for line in lines if shows(name, int(line.split()[1])))
         return None
 
     def _of_process(self, file: LayerFile, name: str) -> bytes | None:

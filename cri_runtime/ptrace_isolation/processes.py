@@ -1,4 +1,4 @@
-"""Emulates the process IDs, the hostname and the System V IPC objects of a container without namespaces."""
+"""Emulates the process IDs and the hostname of a container without namespaces."""
 
 import errno
 import os
@@ -9,8 +9,6 @@ from contextlib import suppress
 from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
 from knarr.cri_runtime.ptrace_isolation.sysctls import DOMAINNAME, HOSTNAME
 from knarr.cri_runtime.syscalls import memory
-from knarr.cri_runtime.syscalls.handlers.arguments import signed
-from knarr.cri_runtime.syscalls.handlers.processes import about_process
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
@@ -18,7 +16,6 @@ from knarr.linux import procfs
 from knarr.linux.paths import Held
 
 _NAME_BYTES = 65
-_ONLY_LOOKING = ("pidfd_open", "getpgid", "getsid")
 _UNSUPPORTED = (
     "knarr: {}(2) is not available, because this node isolates containers with ptrace instead of namespaces\n"
 )
@@ -48,15 +45,12 @@ class TracedProcesses:
         # The container has its own sessions, so none of its process groups includes a process of the host.
         return bool(receivers) and abs(target) != 1
 
-    def apply(self, thread: Thread, call: str, pid: int, *args: int) -> Steps | None:
-        """Handle a call whose first argument is a process ID, which must be one of the container's."""
-        if (pid := signed(pid)) <= 0:  # this means the caller, or is invalid
-            return None
-        if (other := thread.relative(pid)) is None:
+    def apply(self, call: str, args: list[int], index: int, target: Thread | None) -> Steps | None:
+        if target is None:
             raise OSError(errno.ESRCH, "no such process")
-        if call not in _ONLY_LOOKING:
-            about_process(thread, other.tid)
-        return None if other.tid == pid else _execute(call, other.tid, *args)
+        return (
+            None if target.tid == args[index] & INT else _execute(call, *args[:index], target.tid, *args[index + 1 :])
+        )
 
     def get_parent(self, thread: Thread, *_: int) -> int:
         """Handle getppid(2). As in a PID namespace, a parent outside the container has the ID 0."""
@@ -68,14 +62,6 @@ class TracedProcesses:
         fields = host.sysname, names[HOSTNAME], host.release, host.version, host.machine, names[DOMAINNAME]
         memory.write(thread.tid, address, b"".join(os.fsencode(field).ljust(_NAME_BYTES, b"\0") for field in fields))
         return 0
-
-    def get_ipc_object(self, thread: Thread, call: str, key: int, *args: int) -> Steps | None:
-        """Handle shmget(2), semget(2) or msgget(2)."""
-        return self.ipc.get(call, key, *args)
-
-    def remove_ipc_object(self, thread: Thread, call: str, number: int, *_: int) -> None:
-        """Handle the IPC_RMID command. A container may remove only the IPC objects of its own pod."""
-        self.ipc.forget(call, number & INT)
 
     def refuse(self, thread: Thread, call: str, *_: int) -> int:
         """Fail a call with EPERM. The first time, also write an explanation to the caller's stderr."""

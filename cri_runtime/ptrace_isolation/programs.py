@@ -55,6 +55,14 @@ def execute(file: LayerFile, name: bytes, argv: int, envp: int) -> Steps:
     return (yield "execve", thread.scratch.put((interpreter or program).host), argv, envp)
 
 
+def is_running(file: LayerFile) -> bool:
+    """Return whether a process of the container executes a file. The kernel protects only the program's interpreter."""
+    if not file.mode & 0o111:
+        return False
+    running = {thread.program for thread in file.thread.table.traced.values()}
+    return any(program and os.path.samestat(os.fstat(program.fd), file.st) for program in running)
+
+
 def _find_interpreter(thread: Thread, path: bytes) -> LayerFile:
     file = thread.paths.find(thread, CWD, path)
     assert isinstance(file, LayerFile)

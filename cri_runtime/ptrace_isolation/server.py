@@ -24,6 +24,7 @@ from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
 from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
+from knarr.cri_runtime.ptrace_isolation.watches import Watches
 from knarr.cri_runtime.syscalls import server
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.peers import Peers
@@ -88,7 +89,8 @@ class _Served:
         self._threads = Threads(Peers(spec["emulation"]["peers"]))
         self._tracer = ContainerTracer(self._threads, paths, listings, processes)
         originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
-        self._files = UnionFiles(paths, listings, originals, ProcViews(paths, sysctls, processes, network, unix))
+        views = ProcViews(paths, sysctls, processes, network, unix)
+        self._files = UnionFiles(paths, listings, originals, views, Watches(self._threads))
         sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"")
         self._container = Container(paths, self._files, processes, sockets, is_native=False)
 

@@ -4,6 +4,7 @@ import errno
 import os
 import socket
 import struct
+from collections.abc import Callable
 from contextlib import ExitStack
 
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, Socket
@@ -12,12 +13,14 @@ from knarr.cri_runtime.syscalls.handlers.sockets import ADDRESS_BYTES, LENGTH, U
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux.constants import O_PATH, SO_DOMAIN
 from knarr.network.loopback.addresses import LOCALHOST, Endpoint
 
 INET, INET6 = (struct.pack("=H", family) for family in (socket.AF_INET, socket.AF_INET6))
 MESSAGE_BYTES = 56
 """The size of ``struct msghdr``."""
+_BATCHED_MESSAGE_BYTES, _MESSAGES_MAX = 64, 1024
 _UNSPECIFIED = bytes(2)
 _MAPPED = bytes(10) + b"\xff\xff"
 
@@ -105,8 +108,16 @@ def real_name(thread: Thread, fd: int) -> Injection[bytes]:
     return memory.read(thread.tid, buffer, ADDRESS_BYTES)
 
 
-def count_one(thread: Thread, messages: int, result: int) -> int:
-    """Turn the result of sendmsg(2) or recvmsg(2) into that of sendmmsg(2) or recvmmsg(2) for one message."""
-    if result >= 0:
-        memory.write(thread.tid, messages + MESSAGE_BYTES, LENGTH.pack(result))
-    return 1 if result >= 0 else result
+def for_each_message(thread: Thread, messages: int, count: int, transfer: Callable[[int, int], Steps]) -> Steps:
+    """Execute sendmmsg(2) or recvmmsg(2). ``transfer`` gets each message's number and address, and returns its size."""
+    count = min(count & INT, _MESSAGES_MAX)
+    for number in range(count):
+        message = messages + number * _BATCHED_MESSAGE_BYTES
+        try:
+            if (size := (yield from transfer(number, message))) < 0:
+                return number or size
+            memory.write(thread.tid, message + MESSAGE_BYTES, LENGTH.pack(size))
+        except OSError as err:
+            return number or -(err.errno or errno.EIO)
+        thread.scratch.release()
+    return count

@@ -30,6 +30,7 @@ from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.creation import Creation
 from knarr.cri_runtime.syscalls.files import File
+from knarr.cri_runtime.syscalls.handlers.arguments import is_only_path
 from knarr.cri_runtime.syscalls.handlers.sockets import (
     ADDRESS_BYTES,
     LENGTH,
@@ -67,7 +68,8 @@ class RoutedSockets:
             st = os.stat(f"/proc/{thread.tid}/fd/{fd & INT}")
         except FileNotFoundError:
             raise OSError(errno.EBADF, "no such descriptor") from None
-        require(stat.S_ISSOCK(st.st_mode), errno.ENOTSOCK)
+        if not stat.S_ISSOCK(st.st_mode):
+            raise OSError(errno.EBADF if is_only_path(thread, fd) else errno.ENOTSOCK, "not a socket")
         return self._network.socket_of(st.st_ino, lambda: open_sockets(thread.table))
 
     def _shown(self, data: bytes, is_sender: bool = False) -> bytes:
@@ -207,6 +209,8 @@ class RoutedSockets:
             return 0
         if address == UNIX and not known.local:  # the caller leaves the name to the kernel
             address += b"\0" + os.urandom(3).hex()[:5].encode()
+        if path_in(address):
+            return (yield from call_with(thread, "bind", fd, address))
         if address.startswith(UNIX):
             result = yield from call_with(thread, "bind", fd, self._unix.abstract(address))
             if result == 0 and address != UNIX:

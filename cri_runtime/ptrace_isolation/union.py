@@ -8,9 +8,10 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
+from knarr.cri_runtime.ptrace_isolation.long_paths import inside
 from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
 from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME_NOREPLACE, Workspace, copy_file, rename
 from knarr.cri_runtime.syscalls.files import RECORDED, VOLUME
@@ -130,6 +131,8 @@ class Union:
         """What is told about each file that has just been copied. The node still describes the original."""
         self.watched: set[bytes] = set()
         """The host paths of the directories that have been watched with inotify."""
+        self.muted: Callable[..., AbstractContextManager[None]] = lambda *directories: nullcontext()
+        """What hides changes of the directories with the given host paths from their watchers."""
         self.directories = DirectoryCache[Node]()
         self._lower_entries: dict[bytes, tuple[tuple[bytes, ...], os.stat_result | None]] = {}
 
@@ -172,7 +175,7 @@ class Union:
         mount = parent.mount
         if mount.shows and not mount.shows(name):
             return None
-        upper = parent.upper + b"/" + name
+        upper = (inside(parent.upper) if parent.in_upper else parent.upper + b"/") + name
         st = _lstat(upper) if parent.in_upper else None
         lowers, lower_st = self._below(parent, name) if parent.lowers else _NOTHING
         if st is None:
@@ -246,7 +249,7 @@ class Union:
     def _create_plain(self, parent: Node, name: bytes, kind: int) -> Node:
         with self.creating(parent, name) as host:
             os.mkdir(host, 0o755) if kind == stat.S_IFDIR else os.mknod(host, 0o644)
-        host = parent.upper + b"/" + name
+        host = inside(parent.upper) + name
         return Node(parent.path + b"/" + name, parent.mount, host, True, (), os.lstat(host))
 
     def entries(self, directory: Node) -> dict[bytes, os.DirEntry[bytes]]:
@@ -254,7 +257,7 @@ class Union:
         entries: dict[bytes, os.DirEntry[bytes]] = {}
         repeated = set()
         for host in (directory.upper, *directory.lowers) if directory.in_upper else directory.lowers:
-            with os.scandir(host) as found:
+            with os.scandir(inside(host)) as found:
                 for entry in found:
                     if entries.setdefault(entry.name, entry) is not entry:
                         repeated.add(entry.name)
@@ -276,9 +279,11 @@ class Union:
         if node.in_upper:
             return node
         parent = self.copy_up(self.parent_of(node))
+        node.upper = inside(parent.upper) + node.path.rpartition(b"/")[2]
         if (st := _lstat(node.upper)) is None:
-            _workspace_of(node).copy(node.lowers[0], node.upper, node.st)
-            os.utime(parent.upper, ns=(parent.st.st_atime_ns, parent.st.st_mtime_ns))
+            with self.muted(parent.upper, os.path.dirname(parent.upper)):
+                _workspace_of(node).copy(node.lowers[0], node.upper, node.st)
+                os.utime(parent.upper, ns=(parent.st.st_atime_ns, parent.st.st_mtime_ns))
             st = os.lstat(node.upper)
             self.copies[node.lowers[0]] = st.st_ino
             self.originals[st.st_ino] = node.st
@@ -292,8 +297,8 @@ class Union:
         return node
 
     def is_direct(self, parent: Node, name: bytes) -> bool:
-        """Return whether a single system call on the host can create ``name``, because no whiteout is in the way."""
-        return not self._hides(parent, name)
+        """Return whether a thread itself can create ``name``. A whiteout or :attr:`muted` could be in the way."""
+        return not (parent.lowers and (parent.upper in self.watched or self._hides(parent, name)))
 
     @contextmanager
     def creating(self, parent: Node, name: bytes, has_steps: bool = False) -> Iterator[bytes]:
@@ -302,11 +307,12 @@ class Union:
         Pass ``has_steps`` if the caller needs several system calls for that. In a writable layer, the file then
         appears only when the block has succeeded.
         """
-        host = self.writable(parent).upper + b"/" + name
+        host = inside(self.writable(parent).upper) + name
         hides = self._hides(parent, name)
         # A watcher expects a new file to be created, and not to be moved in.
-        if not (hides or (has_steps and parent.mount.workspace and parent.upper not in self.watched)):
-            yield host
+        if parent.upper in self.watched or not (hides or (has_steps and parent.mount.workspace)):
+            with self._without_whiteout(parent, host) if hides else nullcontext():
+                yield host
             return
         workspace = _workspace_of(parent)
         with workspace.scratch() as new:
@@ -321,6 +327,21 @@ class Union:
                 layer_format().mark_opaque(new)
             workspace.replace(new, host, is_directory)
 
+    @contextmanager
+    def _without_whiteout(self, parent: Node, host: bytes) -> Iterator[None]:
+        """Take the whiteout ``host`` of a watched directory away, so that the block can create a file in its place."""
+        require(_is_whiteout_at(host), errno.EEXIST)
+        with self.muted(parent.upper):
+            os.unlink(host)
+        try:
+            yield
+        finally:
+            with self.muted(parent.upper):
+                if (st := _lstat(host)) is None:
+                    layer_format().make_whiteout(host)
+                elif stat.S_ISDIR(st.st_mode):
+                    layer_format().mark_opaque(host)
+
     def _hides(self, parent: Node, name: bytes) -> bool:
         return bool(parent.lowers and self._below(parent, name)[1])
 
@@ -331,14 +352,22 @@ class Union:
         hides = self._hides(parent, name)
         require(not (is_directory and hides and self.entries(node)), errno.ENOTEMPTY)
         self.writable(parent)
-        if not node.in_upper:
-            return layer_format().make_whiteout(node.upper)
-        if hides:
+        if hides and parent.upper in self.watched:  # only the removal of a real entry tells the watchers
+            self.copy_up(node)
+            with self.muted(node.upper):
+                for whiteout in os.listdir(node.upper) if is_directory else ():
+                    os.unlink(inside(node.upper) + whiteout)
+            (os.rmdir if is_directory else os.unlink)(node.upper)
+            with self.muted(parent.upper):
+                layer_format().make_whiteout(node.upper)
+        elif not node.in_upper:
+            layer_format().make_whiteout(inside(parent.upper) + name)
+        elif hides:
             with _whiteout(parent) as whiteout:
                 _workspace_of(parent).replace(whiteout, node.upper, is_directory)
         else:
             (os.rmdir if is_directory else os.unlink)(node.upper)
-        return self._forget_original(node)
+        self._forget_original(node)
 
     def _forget_original(self, removed: Node) -> None:
         if removed.in_upper and (stat.S_ISDIR(removed.st.st_mode) or removed.st.st_nlink == 1):
@@ -365,24 +394,32 @@ class Union:
         for node, destination in moved:
             self.writable(node)
             # Like overlayfs, mark a moved directory as opaque, even if there is nothing below it to hide.
-            if stat.S_ISDIR(node.st.st_mode) and destination.lowers:
+            # A watcher would see that as a change of the directory, so it is spared a needless mark.
+            is_spared = node.upper in self.watched and len(moved) == 1 and not self._hides(parent, name)
+            if stat.S_ISDIR(node.st.st_mode) and destination.lowers and not is_spared:
                 layer_format().mark_opaque(node.upper)
-        target = self.writable(parent).upper + b"/" + name
+        target = inside(self.writable(parent).upper) + name
         leaves_whiteout = self._hides(old_parent, old.path.rpartition(b"/")[2])
         if len(moved) == 2 or not (leaves_whiteout or self._hides(parent, name)):
             rename(old.upper, target, flags)
         elif stat.S_ISDIR(old.st.st_mode):
             self._move_directory(old, parent, name, new, leaves_whiteout)
+        elif leaves_whiteout and {old_parent.upper, parent.upper} & self.watched:
+            os.rename(old.upper, target)
+            with self.muted(old_parent.upper):
+                layer_format().make_whiteout(old.upper)
         elif leaves_whiteout:
             _move_over_whiteout(old, target)
         else:
             os.rename(old.upper, target)
+        if old.upper in self.watched:
+            self.watched.add(target)
         if new and len(moved) == 1:
             self._forget_original(new)
 
     def _move_directory(self, old: Node, parent: Node, name: bytes, new: Node | None, leaves_whiteout: bool) -> None:
         """Move a directory by exchanging it with a whiteout, so that no deleted file shows at either of its names."""
-        target = parent.upper + b"/" + name
+        target = inside(parent.upper) + name
         if new and not leaves_whiteout:
             # The replaced directory may still hold whiteouts, so first swap it for an empty one that hides as much.
             with _workspace_of(old).scratch() as empty:
@@ -432,7 +469,7 @@ def _merge(directories: tuple[bytes, ...], name: bytes) -> tuple[tuple[bytes, ..
     hosts: list[bytes] = []
     top = None
     for directory in directories:
-        host = directory + b"/" + name
+        host = inside(directory) + name
         if (st := _lstat(host)) is None:
             continue
         is_directory = stat.S_ISDIR(st.st_mode)

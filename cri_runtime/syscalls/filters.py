@@ -2,12 +2,9 @@
 
 from collections.abc import Iterator, Mapping
 
-from knarr.cri_runtime.linux import bpf
 from knarr.cri_runtime.linux.bpf import Arg, Op, Rule
-from knarr.cri_runtime.syscalls.table import IPC_COMMAND, Call
+from knarr.cri_runtime.syscalls.table import Call
 from knarr.cri_runtime.syscalls.walk import INT
-
-_IPC_SET = 1
 
 
 def equals(index: int, value: int, mask: int = INT) -> Arg:
@@ -22,10 +19,3 @@ def rules_for(calls: Mapping[str, Call], action: int) -> Iterator[Rule]:
         for tests in call.when:
             conditions = (Arg(at, Op.NE, 0) if value is None else equals(at, value, mask) for at, value, mask in tests)
             yield Rule((name,), action, tuple(conditions))
-
-
-IPC_OWNERS = (
-    Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, _IPC_SET, IPC_COMMAND),)),
-    Rule(("semctl",), bpf.ERRNO, (equals(2, _IPC_SET, IPC_COMMAND),)),
-)
-"""Every emulated user may use every System V IPC object, so changing its owner succeeds without doing anything."""

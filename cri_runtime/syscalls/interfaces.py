@@ -14,6 +14,7 @@ from knarr.cri_runtime.syscalls.creation import Creation
 from knarr.cri_runtime.syscalls.files import File, Place
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.results import Result
+from knarr.linux.owner_records import Record
 
 
 class Paths[T, F](Protocol):
@@ -24,6 +25,14 @@ class Paths[T, F](Protocol):
 
     def find(self, thread: T, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None) -> File:
         """Return the file at ``path``."""
+
+    def peek(
+        self, thread: T, dirfd: int, path: bytes | None, read: Callable[[bytes, int], tuple[int, ...] | None]
+    ) -> Record | None:
+        """Try a shortcut for stat(2): call ``read`` with a path, and return the file's record if that was its file.
+
+        ``path`` is None for the descriptor ``dirfd`` itself. ``id_emulation/peeking.py`` describes ``read``.
+        """
 
     def locate(self, thread: T, dirfd: int, path: bytes, follows: bool = False, root: F | None = None) -> Place:
         """Resolve ``path`` to a directory entry, which need not exist. ``root`` replaces the thread's root."""
@@ -75,8 +84,37 @@ class Files[T, F](Protocol):
         """Finish "getxattr", "setxattr" or "removexattr". ``args`` are the arguments that follow the name."""
 
 
+class IpcRecords[T](Protocol):
+    """Stores the emulated owners of a pod's System V IPC objects. ``kind`` is "shm", "sem" or "msg"."""
+
+    def serves(self, thread: T) -> bool:
+        """Return whether a thread uses the pod's objects, instead of those of the host or of another namespace."""
+
+    def real_key(self, key: int) -> int:
+        """Return the key that an object has in the kernel."""
+
+    def read(self, kind: str, number: int) -> bytes:
+        """Return the record of the object with the ID ``number``, or empty bytes if it has none."""
+
+    def write(self, kind: str, number: int, record: bytes) -> None:
+        """Store an object's record."""
+
+    def forget(self, kind: str, number: int) -> None:
+        """Remove the record of an object that is being removed."""
+
+    def shows(self, kind: str, number: int) -> bool:
+        """Return whether the pod may know that the object exists."""
+
+
 class Processes[T](Protocol):
     """Identifies the processes of a container by the IDs that it sees."""
+
+    @property
+    def ipc(self) -> IpcRecords[T]:
+        """The records of the pod's System V IPC objects."""
+
+    def apply(self, call: str, args: list[int], index: int, target: T | None) -> Result:
+        """Finish a call whose argument number ``index`` is the ID of ``target``, or an ID that was not found."""
 
     def find(self, viewer: T, tid: int) -> T | None:
         """Return the thread that ``viewer`` knows by this ID, if there is one."""
@@ -101,7 +139,7 @@ class Sockets[T](Protocol):
         """Finish getsockopt(2) for IPV6_V6ONLY."""
 
     def bind(self, thread: T, fd: int, address: bytes) -> Result:
-        """Bind a socket to an address that is not a path."""
+        """Bind a socket to an address that is not the path of a new file."""
 
     def bind_file(self, thread: T, fd: int, address: bytes, creation: Creation) -> Result:
         """Bind a Unix socket to a path, which creates a file."""

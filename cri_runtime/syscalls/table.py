@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.syscalls.handlers import attributes, entries, ids, opening, processes, sockets, status
+from knarr.cri_runtime.syscalls.handlers import attributes, entries, ids, ipc, opening, processes, sockets, status
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW as NOFOLLOW
 from knarr.cri_runtime.syscalls.handlers.arguments import DESCRIPTOR, signed
 from knarr.cri_runtime.syscalls.handlers.attributes import list_xattrs, set_times, use_xattr
 from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, REAL
+from knarr.cri_runtime.syscalls.model.permissions import READ, WRITE
 from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
@@ -25,12 +26,10 @@ type Handler = Callable[..., Result]
 type Test = tuple[int, int | None, int]
 """The position of an argument, the value that it must have (None for anything but 0), and a mask to apply first."""
 
-IPC_COMMAND = 0xFF
-"""The mask that separates a System V IPC command from its flags."""
 _CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
 _UNTRACEABLE_CLONES = 0x7E820000
 """The flags of clone(2) that create a namespace, and CLONE_UNTRACED."""
-_IPC_RMID, _F_SETOWN, _IPV6_V6ONLY, _PROT_EXEC, _MAP_ANONYMOUS, _SOCKET_TYPE = 0, 8, 26, 4, 0x20, 0xF
+_F_SETOWN, _IPV6_V6ONLY, _PROT_EXEC, _MAP_ANONYMOUS, _SOCKET_TYPE = 8, 26, 4, 0x20, 0xF
 _LOCKING = 5, 6, 7, 36, 37, 38, 1024
 """The commands of fcntl(2) for record locks, open file description locks and leases."""
 _ANCILLARY_OPTIONS = {socket.SOL_SOCKET: [16], socket.IPPROTO_IP: [8, 12, 13], socket.IPPROTO_IPV6: [49, 51, 66]}
@@ -81,8 +80,19 @@ def _also_when(name: str, *when: tuple[Test, ...]) -> Call:
 def _fcntl(thread: Thread, fd: int, command: int, value: int, *_: int) -> Result:
     if command & INT != _F_SETOWN:
         return method("files.lock", "fcntl")(thread, fd, command, value)
-    processes.about_process(thread, abs(signed(value)))
+    processes.signal_one(thread, abs(signed(value)), 0)
     return None
+
+
+def _about_processes(*names: str) -> dict[str, Handler | Call]:
+    def row(name: str) -> Call:
+        return Call(lambda t, *args: processes.about_process(t, name, *args), _one_of(0, None))
+
+    return {name: row(name) for name in names}
+
+
+def _waiting(handler: Handler) -> Call:
+    return Call(handler, may_wait=lambda *_: True)
 
 
 def _xattr_rows(call: str) -> dict[str, Handler | Call]:
@@ -110,6 +120,20 @@ _IDS: dict[str, Handler | Call] = {
     "setfsgid": ids.setfsgid,
     "getgroups": ids.getgroups,
     "setgroups": ids.setgroups,
+}
+
+_IPC: dict[str, Handler | Call] = {
+    "shmget": lambda t, *args: ipc.get(t, "shm", *args),
+    "semget": lambda t, *args: ipc.get(t, "sem", *args),
+    "msgget": lambda t, *args: ipc.get(t, "msg", *args),
+    "shmctl": lambda t, number, command, status, *_: ipc.control(t, "shm", number, command, status),
+    "semctl": lambda t, number, _index, command, status, *_: ipc.control(t, "sem", number, command, status),
+    "msgctl": lambda t, number, command, status, *_: ipc.control(t, "msg", number, command, status),
+    "shmat": ipc.shmat,
+    "semop": _waiting(ipc.semop),
+    "semtimedop": _waiting(ipc.semop),
+    "msgsnd": _waiting(lambda t, number, *_: ipc.use(t, "msg", number, WRITE)),
+    "msgrcv": _waiting(lambda t, number, *_: ipc.use(t, "msg", number, READ)),
 }
 
 _ALWAYS = _calls(
@@ -184,6 +208,11 @@ _ALWAYS = _calls(
         "tgkill": lambda t, _pid, *args: processes.signal_one(t, *args),
         "rt_tgsigqueueinfo": lambda t, _pid, *args: processes.signal_one(t, *args),
         "pidfd_send_signal": processes.signal_pidfd,
+        **_about_processes("process_vm_readv", "process_vm_writev", "prlimit64"),
+        **_about_processes("sched_setaffinity", "sched_setattr", "sched_setparam", "sched_setscheduler"),
+        "setpriority": lambda t, *args: processes.about_selection(t, "setpriority", 0, *args),
+        "ioprio_set": lambda t, *args: processes.about_selection(t, "ioprio_set", 1, *args),
+        **_IPC,
         "socket": Call(
             sockets.create,
             [
@@ -239,24 +268,10 @@ WITH_PTRACE = _ALWAYS | _calls(
         "umask": method("paths.umask"),
         "prctl": _also_when("prctl", *_one_of(0, ids.PR_GET_AUXV)),
         "getppid": method("processes.get_parent"),
-        **{
-            name: Call(method("processes.apply", name), _one_of(0, None))
-            for name in (
-                *("pidfd_open", "process_vm_readv", "process_vm_writev", "prlimit64", "getpgid", "getsid"),
-                *("sched_setaffinity", "sched_setattr", "sched_setparam", "sched_setscheduler"),
-            )
-        },
-        "setpriority": lambda t, kind, pid, *_: processes.about_selection(t, kind, 0, pid),
-        "ioprio_set": lambda t, kind, pid, *_: processes.about_selection(t, kind, 1, pid),
+        **_about_processes("pidfd_open", "getpgid", "getsid"),
         "fcntl": Call(_fcntl, _one_of(1, _F_SETOWN, *_LOCKING)),
         "uname": method("processes.uname"),
-        **{name: method("processes.get_ipc_object", name) for name in ("shmget", "semget", "msgget")},
-        **{
-            f"{kind}ctl": Call(
-                method("processes.remove_ipc_object", f"{kind}get"), _one_of(at, _IPC_RMID, mask=IPC_COMMAND)
-            )
-            for kind, at in (("shm", 1), ("msg", 1), ("sem", 2))
-        },
+        **{name: method("processes.ipc.use_queue", name) for name in ("mq_open", "mq_unlink")},
         "accept4": method("sockets.accept4"),
         "accept": method("sockets.accept"),
         "getsockname": method("sockets.report_name", "getsockname"),
@@ -279,14 +294,14 @@ HARMLESS = """
     futex_waitv futex_wake get_mempolicy get_robust_list get_thread_area getcpu getitimer getpgrp getpid getpriority
     getrandom getrlimit getrusage gettid gettimeofday inotify_init inotify_init1 inotify_rm_watch io_cancel io_destroy
     io_getevents io_pgetevents io_setup io_submit ioprio_get lseek madvise map_shadow_stack mbind membarrier
-    memfd_create memfd_secret mincore mlock mlock2 mlockall modify_ldt mprotect mremap mseal msgrcv msgsnd msync munlock
-    munlockall munmap nanosleep pause personality pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll pread64
-    preadv preadv2 process_mrelease pselect6 pwrite64 pwritev pwritev2 read readahead readv remap_file_pages
-    restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask rt_sigreturn rt_sigsuspend rt_sigtimedwait
-    sched_get_priority_max sched_get_priority_min sched_getaffinity sched_getattr sched_getparam sched_getscheduler
-    sched_rr_get_interval sched_yield seccomp select semop semtimedop sendfile set_mempolicy set_robust_list
-    set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmat shmdt shutdown sigaltstack signalfd
-    signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create timer_delete timer_getoverrun
+    memfd_create memfd_secret mincore mlock mlock2 mlockall modify_ldt mprotect mq_getsetattr mq_notify mq_timedreceive
+    mq_timedsend mremap mseal msync munlock munlockall munmap nanosleep pause personality pipe pipe2 pkey_alloc
+    pkey_free pkey_mprotect poll ppoll pread64 preadv preadv2 process_mrelease pselect6 pwrite64 pwritev pwritev2 read
+    readahead readv remap_file_pages restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask rt_sigreturn
+    rt_sigsuspend rt_sigtimedwait sched_get_priority_max sched_get_priority_min sched_getaffinity sched_getattr
+    sched_getparam sched_getscheduler sched_rr_get_interval sched_yield seccomp select sendfile set_mempolicy
+    set_robust_list set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmdt shutdown sigaltstack
+    signalfd signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create timer_delete timer_getoverrun
     timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times uretprobe vfork vmsplice wait4
     waitid write writev
 """
@@ -298,6 +313,8 @@ WITH_NAMESPACES_32 = WITH_NAMESPACES | _calls(
         **{f"{name}32": _ALWAYS[name] for name in _WITH_IDS},
         # In 32-bit programs, these are obsolete calls with 16-bit IDs, which C libraries stopped using in 2001.
         **dict.fromkeys((*_WITH_IDS, "stat", "lstat", "fstat"), lambda *_: -errno.ENOSYS),
+        # The structures of System V IPC have other layouts in 32-bit programs, so the kernel's owners apply.
+        **dict.fromkeys(_IPC, lambda *_: None),
         "fstatat64": status.fstatat64,
         "stat64": lambda t, path, result, *_: status.fstatat64(t, CWD, path, result, 0),
         "lstat64": lambda t, path, result, *_: status.fstatat64(t, CWD, path, result, NOFOLLOW),

@@ -274,3 +274,153 @@ def test_a_container_sees_only_its_own_terminals(host):
     finally:
         os.close(master), os.close(slave)
     assert host.sh("test -c $(tty) && echo seen", "--tty") == "seen\n"
+
+
+def test_a_watcher_sees_what_happens_to_the_files_of_the_image(host):
+    program = """
+        import shutil, struct
+        libc = ctypes.CDLL(None)
+        kinds = {0x2: "modified", 0x40: "moved from", 0x80: "moved to", 0x100: "created", 0x200: "deleted"}
+        fd = libc.inotify_init1(os.O_NONBLOCK)
+        for directory in (b"/data", b"/tree", b"/tree/b/in", b"/tree/c/in"):
+            libc.inotify_add_watch(fd, directory, sum(kinds))
+        def show(action):
+            action()
+            data, events = os.read(fd, 4096), []
+            while data:
+                _, mask, _, size = struct.unpack_from("iIII", data)
+                events.append(f"{kinds[mask & 0xFFF]} {data[16 : 16 + size].rstrip(bytes(1)).decode()}")
+                data = data[16 + size :]
+            print(*events, sep=", ")
+        show(lambda: os.write(os.open("/data/conf", os.O_WRONLY), b"x"))
+        show(lambda: os.unlink("/data/conf"))
+        show(lambda: os.mkdir("/data/conf"))
+        show(lambda: os.unlink("/tree/b/in/file"))
+        show(lambda: os.rename("/tree/c/in/file", "/tree/c/in/new"))
+        show(lambda: shutil.rmtree("/tree/d"))
+        show(lambda: os.mkdir("/tree/d"))
+        print(*map(os.listdir, ("/tree/b/in", "/tree/c/in", "/tree/d")))
+    """
+    assert host.python(program).splitlines() == [
+        *("modified conf", "deleted conf", "created conf", "deleted file", "moved from file, moved to new"),
+        *("deleted d", "created d", "[] ['new'] []"),
+    ]
+
+
+@pytest.mark.parametrize("top", ["/data", "/volume"])
+def test_a_directory_may_be_deeper_than_the_longest_path(host, top):
+    program = f"""
+        import shutil
+        os.chdir({top!r})
+        path = {top!r}
+        for _ in range(45):
+            os.mkdir(name := "d" * 200)
+            os.chdir(name)
+            path += "/" + name
+            with open("file", "w") as file:
+                os.fchown(file.fileno(), 7, 8)
+            assert os.stat("file").st_uid == 7 and os.getcwd() == path and "file" in os.listdir()
+            longest = path + "/" + "f" * (4094 - len(path))
+            if 3839 < len(path) < 4094:
+                os.rename("file", longest)
+                print(len(longest), os.stat(longest).st_gid, attempt(lambda: os.stat(longest + "f")))
+        os.chdir({top!r})
+        shutil.rmtree(name)
+        print(os.path.exists(name))
+    """
+    assert host.python(program, "--volume=/volume") == "4095 8 ENAMETOOLONG\nFalse\n"
+
+
+def test_a_running_program_cannot_be_overwritten(host):
+    script = "cp /bin/busybox /sleep; /sleep 60 & until [ $(readlink /proc/$!/exe) = /sleep ]; do :; done"
+    assert "Text file busy\nok\n" in host.sh(f"{script}; (: >>/sleep); kill $!; wait; : >>/sleep && echo ok")
+
+
+def test_system_v_objects_have_owners(host):
+    program = """
+        import struct
+        libc = ctypes.CDLL(None, use_errno=True)
+        def result(value):
+            return errno.errorcode[ctypes.get_errno()] if value < 0 else "ok"
+        status, message = ctypes.create_string_buffer(120), struct.pack("qc", 1, b"x")
+        os.seteuid(5)
+        queue = libc.msgget(42, 0o1640)
+        libc.msgctl(queue, 2, status)
+        print(*struct.unpack_from("6I", status))
+        def try_as(uid):
+            os.seteuid(0), os.seteuid(uid)
+            calls = lambda: libc.msgget(42, 0o200), lambda: libc.msgsnd(queue, message, 1, 0)
+            print(*(result(call()) for call in (*calls, lambda: libc.msgctl(queue, 1, status))))
+        try_as(6)
+        struct.pack_into("I", status, 4, 6)
+        try_as(5)
+        try_as(6)
+        os.seteuid(0), os.seteuid(7)
+        print(result(libc.msgctl(queue, 0, None)))
+    """
+    assert host.python(program).splitlines() == ["42 5 0 5 0 416", "EACCES EACCES EPERM", *["ok ok ok"] * 2, "EPERM"]
+
+
+def test_a_container_has_its_own_posix_message_queues(host):
+    program = """
+        libc = ctypes.CDLL(None)
+        queue = libc.mq_open(b"/jobs", os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600, None)
+        libc.mq_send(queue, b"job", 3, 0)
+        buffer = ctypes.create_string_buffer(1 << 16)
+        print(libc.mq_receive(libc.mq_open(b"/jobs", os.O_RDONLY), buffer, len(buffer), None), buffer.value)
+    """
+    assert [host.python(program) for _ in range(2)] == ["3 b'job'\n"] * 2
+
+
+def test_only_its_own_user_changes_a_process(host):
+    program = """
+        parent = os.getpid()
+        calls = lambda: os.setpriority(os.PRIO_PROCESS, parent, 5), lambda: os.sched_setaffinity(parent, {0})
+        for uid in (5, 0):
+            if not os.fork():
+                os.seteuid(uid)
+                print(*map(attempt, calls))
+                os._exit(0)
+            os.wait()
+    """
+    assert host.python(program) == "EPERM EPERM\nok ok\n"
+
+
+def test_several_messages_pass_in_one_call(host):
+    program = """
+        import socket, struct
+        libc = ctypes.CDLL(None)
+        sender, receiver = socket.socketpair(type=socket.SOCK_DGRAM)
+        def batch(*texts):
+            buffers = [ctypes.create_string_buffer(text, len(text)) for text in texts]
+            vectors = [(ctypes.c_size_t * 2)(ctypes.addressof(buffer), len(buffer)) for buffer in buffers]
+            headers = b"".join(struct.pack("16xQQ32x", ctypes.addressof(vector), 1) for vector in vectors)
+            return ctypes.create_string_buffer(headers), buffers, vectors
+        sent, received = batch(b"one", b"two"), batch(b"---", b"---", b"---")
+        print(libc.sendmmsg(sender.fileno(), sent[0], 2, 0), end=" ")
+        print(libc.recvmmsg(receiver.fileno(), received[0], 3, 0x10000, None))  # MSG_WAITFORONE
+        print(*(buffer.raw.decode() for buffer in received[1]))
+    """
+    assert host.python(program) == "2 2\none two ---\n"
+
+
+def test_nothing_follows_a_senders_abstract_name(host):
+    program = """
+        import socket
+        server, client = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))
+        server.bind("\\0server"), client.bind("\\0client"), client.sendto(b"x", "\\0server")
+        name, size = ctypes.create_string_buffer(110), ctypes.c_int(110)
+        ctypes.CDLL(None).recvfrom(server.fileno(), ctypes.create_string_buffer(1), 1, 0, name, ctypes.byref(size))
+        print(name.raw[3:].rstrip(bytes(1)), size.value)
+    """
+    assert host.python(program) == "b'client' 9\n"
+
+
+def test_stat_stays_inside_the_threads_root(host):
+    program = """
+        os.symlink("/etc", "/data/absolute"), os.symlink("../../data", "/tree/up")
+        print(os.stat("/data/absolute/passwd") == os.stat("/etc/passwd"))
+        os.chroot("/tree")
+        print(*(attempt(lambda: os.stat(path)) for path in ("/../data/conf", "/up/conf", "/../a")))
+    """
+    assert host.python(program) == "True\nENOENT ENOENT ok\n"

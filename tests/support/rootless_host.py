@@ -71,6 +71,7 @@ class Computer:
                 f"ip address add {ADDRESS}/24 dev eth0; ip route add default via {ROUTER}",
                 f"mount -t overlay -o lowerdir={etc}:/etc etc /etc",
                 "mount -t tmpfs run /run",
+                "mkdir /run/mqueue; mount -t mqueue mqueue /run/mqueue",  # systemd and Docker mount this too
                 "mount -t tmpfs dev /dev/net; mknod -m 666 /dev/net/tun c 10 200" if self._programs else "",
                 *(f"mount --bind /etc/subuid {path}" for path in hidden if path),  # it is not executable
                 *self._passages(),

@@ -21,24 +21,38 @@ def signed(register: int) -> int:
     return (register + 2**31) % 2**32 - 2**31
 
 
-def file_at(thread: Thread, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
-    """Return the file that the arguments of a call such as fstatat(2) refer to."""
+def path_at(thread: Thread, dirfd: int, address: int, flags: int) -> bytes | None:
+    """Return the path in a call such as fstatat(2), or None if the call refers to the descriptor ``dirfd`` itself."""
     if address == DESCRIPTOR:
         require(dirfd & INT != CWD, errno.EBADF)
-    elif address or not flags & AT_EMPTY_PATH:
-        path = memory.read_string(thread.tid, address)
-        if path or not flags & AT_EMPTY_PATH:
-            return thread.paths.find(thread, dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
-    return thread.paths.descriptor(thread, dirfd, who)
+        return None
+    if flags & AT_EMPTY_PATH:
+        return (address and memory.read_string(thread.tid, address)) or None
+    return memory.read_string(thread.tid, address)
+
+
+def file_named(thread: Thread, dirfd: int, path: bytes | None, flags: int, who: Credentials | None = None) -> File:
+    """Return the file that a result of :func:`path_at` refers to."""
+    if path is None:
+        return thread.paths.descriptor(thread, dirfd, who)
+    return thread.paths.find(thread, dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
+
+
+def file_at(thread: Thread, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
+    """Return the file that the arguments of a call such as fstatat(2) refer to."""
+    return file_named(thread, dirfd, path_at(thread, dirfd, address, flags), flags, who)
 
 
 def opened_file_at(thread: Thread, dirfd: int, address: int, flags: int) -> File:
     """Like :func:`file_at`, but fail with EBADF for a descriptor that was opened with O_PATH, as fchmod(2) does."""
     file = file_at(thread, dirfd, address, flags)
-    # The link in /proc/PID/fd has no permission bits if the descriptor was opened with O_PATH.
-    if address == DESCRIPTOR:
-        require(stat.S_IMODE(os.lstat(f"/proc/{thread.tid}/fd/{dirfd & INT}").st_mode), errno.EBADF)
+    require(not (address == DESCRIPTOR and is_only_path(thread, dirfd)), errno.EBADF)
     return file
+
+
+def is_only_path(thread: Thread, fd: int) -> bool:
+    """Return whether a descriptor was opened with O_PATH, in which case its link in /proc has no permission bits."""
+    return not stat.S_IMODE(os.lstat(f"/proc/{thread.tid}/fd/{fd & INT}").st_mode)
 
 
 def place_at(thread: Thread, dirfd: int, address: int) -> Place:

@@ -105,7 +105,7 @@ def prctl(thread: Thread, option: int, value: int, *more: int) -> int | None:
     who = thread.credentials
     option &= INT
     if option == linux.PR_SET_DUMPABLE:  # without namespaces, nobody could read the memory of such a process
-        return None if thread.is_native else 0
+        return None if thread.is_native or value > 1 else 0
     if option == PR_GET_AUXV:
         vector = proc_files.auxiliary_vector(thread)
         memory.write(thread.tid, value, vector[: more[0]])

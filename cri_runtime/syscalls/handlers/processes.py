@@ -8,10 +8,18 @@ from contextlib import suppress
 from knarr.cri_runtime.syscalls.files import PROC
 from knarr.cri_runtime.syscalls.handlers.arguments import signed
 from knarr.cri_runtime.syscalls.model import permissions
-from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.model.credentials import REAL, require
+from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
+
+_ONLY_LOOKING = ("pidfd_open", "getpgid", "getsid")
+_RULES = {
+    "prlimit64": permissions.may_limit,
+    "process_vm_readv": permissions.may_inspect,
+    "process_vm_writev": permissions.may_inspect,
+}
 
 
 def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
@@ -61,8 +69,8 @@ def _may_signal(thread: Thread, other: Thread, number: int) -> bool:
 
 def signal_one(thread: Thread, target: int, number: int, *_: int) -> None:
     """Handle a call that sends a signal to one process or thread."""
-    if not thread.may_skip(permissions.KILL):
-        receivers = _receivers(thread, signed(target)) if signed(target) > 0 else []
+    if signed(target) > 0 and not thread.may_skip(permissions.KILL):  # the kernel refuses the other IDs
+        receivers = _receivers(thread, signed(target))
         require(thread.processes.may_forward(signed(target), receivers), errno.ESRCH)
         require(all(_may_signal(thread, other, number & INT) for other in receivers))
 
@@ -79,17 +87,24 @@ def signal_pidfd(thread: Thread, pidfd: int, number: int, *_: int) -> None:
     signal_one(thread, target, number)
 
 
-def about_process(thread: Thread, pid: int, *_: int) -> None:
-    """Allow a system call on the process ``pid`` (0 means the caller) only if the caller may signal that process."""
-    if pid & INT:
-        signal_one(thread, pid, 0)
+def about_process(thread: Thread, call: str, *args: int, index: int = 0) -> Result:
+    """Handle a call whose argument number ``index`` is a process ID, such as sched_setaffinity(2)."""
+    if (pid := signed(args[index])) <= 0:  # this means the caller, or is invalid
+        return None
+    target = thread.relative(pid)
+    if target and call not in _ONLY_LOOKING and target.identity.pid != thread.identity.pid:
+        require(_RULES.get(call, permissions.may_schedule)(thread.credentials, target.credentials))
+    return thread.processes.apply(call, [*args], index, target)
 
 
-def about_selection(thread: Thread, kind: int, first_kind: int, pid: int) -> None:
-    """Handle setpriority(2) or ioprio_set(2). Allow the call for a process or a process group, but not for a user.
+def about_selection(thread: Thread, call: str, first_kind: int, kind: int, pid: int, *args: int) -> Result:
+    """Handle setpriority(2) or ioprio_set(2). A process group is checked like its leader.
 
     ``kind`` is the call's ``which`` argument, which says what type of target ``pid`` is. ``first_kind`` is the call's
-    constant for a single process, such as PRIO_PROCESS.
+    constant for a single process, such as PRIO_PROCESS. The constants for a group and for a user follow it.
     """
-    require(kind & INT in (first_kind, first_kind + 1))
-    about_process(thread, pid)
+    if kind & INT == first_kind + 2 and not thread.is_native:  # the kernel would change the host user's processes
+        has_processes = not pid & INT or any(other.credentials.uids[REAL] == pid & INT for other in thread.table)
+        return -errno.EPERM if has_processes else -errno.ESRCH
+    is_checked = kind & INT in (first_kind, first_kind + 1)
+    return about_process(thread, call, kind, pid, *args, index=1) if is_checked else None

@@ -16,7 +16,7 @@ from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
 from knarr.linux import procfs
-from knarr.linux.constants import AF_NETLINK, SO_PEERCRED
+from knarr.linux.constants import AF_NETLINK, AF_PACKET, SO_PEERCRED
 
 SO_PEERGROUPS = 59
 ADDRESS_BYTES = 128
@@ -28,11 +28,12 @@ PEER = struct.Struct("=iII")
 _NET_RAW = mask_of("NET_RAW")
 
 
-def create(thread: Thread, family: int, kind: int, *_: int) -> Result:
+def create(thread: Thread, family: int, kind: int, protocol: int, *_: int) -> Result:
     """Handle socket(2) for a raw, a packet or a netlink socket."""
     if family & INT == AF_NETLINK:
         return thread.sockets.open_netlink(thread, kind & INT)
-    require(thread.may_skip(_NET_RAW))
+    is_unsupported = family & INT != AF_PACKET and not protocol & INT  # the kernel checks this first
+    require(is_unsupported or thread.may_skip(_NET_RAW))
     return None
 
 
@@ -61,7 +62,8 @@ def bind(thread: Thread, fd: int, address: int, size: int, *_: int) -> Result:
     if not (path := path_in(data)):
         return thread.sockets.bind(thread, fd, data)
     place = thread.paths.locate(thread, CWD, path)
-    require(place.file is None, errno.EADDRINUSE)
+    if place.file:  # the error depends on the socket, so let the kernel refuse a path that always exists
+        return thread.sockets.bind(thread, fd, (UNIX + b"/").ljust(max(len(data), 4), b"\0"))
     return thread.sockets.bind_file(thread, fd, data, Creation(thread, place, stat.S_IFSOCK | 0o777))
 
 

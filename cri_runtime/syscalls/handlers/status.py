@@ -9,15 +9,16 @@ import struct
 from knarr.cri_runtime.linux.ptrace import MACHINE
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, File
-from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at
+from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at, file_named, path_at
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import mask_of, require
 from knarr.cri_runtime.syscalls.model.permissions import DAC_OVERRIDE, EXECUTE, READ, WRITE
 from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
-from knarr.linux.constants import AT_EMPTY_PATH, MS_NOEXEC, MS_RDONLY
+from knarr.linux.constants import AT_EMPTY_PATH, AT_FDCWD, MS_NOEXEC, MS_RDONLY
 from knarr.linux.libc import check, prepared_syscall
+from knarr.linux.owner_records import Record
 
 IN_DONT_FOLLOW = 0x2000000
 AT_EACCESS, AT_NO_AUTOMOUNT, AT_STATX_SYNC_TYPE = 0x200, 0x800, 0x6000
@@ -30,6 +31,10 @@ _STAT = (144, 28, 24, 72, 88) if MACHINE == "x86_64" else (128, 24, 16, 72, 88)
 """The size of ``struct stat``, followed by the offsets of ``st_uid``, ``st_mode``, ``st_atim`` and ``st_mtim``."""
 _STATX = (256, 20, 28, 64, 112)
 _MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ", "=Q", "=II"))
+_STAT_SUMMARY = struct.Struct("=QQ8xII72xqq" if MACHINE == "x86_64" else "=QQI4xI76xqq")
+_STATX_SUMMARY = struct.Struct("=20xI4xH2xQ56xqI28xII")
+"""The fields of the two structures that ``Paths.peek`` needs."""
+_STATX_BASIC_STATS = 0x7FF
 _STAT64 = struct.Struct("<Q4x5IQ4xqIQ6IQ" if MACHINE == "x86_64" else "<Q4x5IQ8xqI4xQ6IQ")
 """The layout of ``struct stat64`` that 32-bit programs use on this CPU architecture."""
 
@@ -38,11 +43,19 @@ _buffer = ctypes.create_string_buffer(256)
 _bytes = memoryview(_buffer).cast("B")
 
 
-def fstatat(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
+def fstatat(thread: Thread, dirfd: int, address: int, result: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
-    file = file_at(thread, dirfd, path, flags)
-    memory.write(thread.tid, result, file.known_status or _read_status(file))
+    path = path_at(thread, dirfd, address, flags)
+    if record := thread.paths.peek(thread, dirfd, path, _peek):
+        memory.write(thread.tid, result, _with_record(record, *_STAT))
+    else:
+        file = file_named(thread, dirfd, path, flags)
+        memory.write(thread.tid, result, file.known_status or _read_status(file))
     return 0
+
+
+def _peek(path: bytes, flags: int) -> tuple[int, ...] | None:
+    return None if _fstatat(AT_FDCWD, path, _buffer, flags) else _STAT_SUMMARY.unpack_from(_buffer)
 
 
 def _read_status(file: File) -> memoryview:
@@ -50,28 +63,38 @@ def _read_status(file: File) -> memoryview:
     check(_fstatat(directory, path, _buffer, flags), "fstatat")
     if identity := file.identity:
         _IDENTITY.pack_into(_buffer, 0, *identity)
-    file.note_status(status := _with_record(file, *_STAT))
+    file.note_status(status := _with_record(file.record, *_STAT))
     return status
 
 
-def extended_stat(thread: Thread, dirfd: int, path: int, flags: int, mask: int, result: int, *_: int) -> int:
+def extended_stat(thread: Thread, dirfd: int, address: int, flags: int, mask: int, result: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
-    file = file_at(thread, dirfd, path, flags)
-    directory, name, lookup = file.for_stat()
-    check(_statx(directory, name, lookup | AT_NO_AUTOMOUNT | flags & AT_STATX_SYNC_TYPE, mask & INT, _buffer), "statx")
-    if identity := file.identity:
-        _STATX_INODE.pack_into(_buffer, 32, identity[1])
-        _STATX_DEVICE.pack_into(_buffer, 136, os.major(identity[0]), os.minor(identity[0]))
-    memory.write(thread.tid, result, _with_record(file, *_STATX))
+    options = AT_NO_AUTOMOUNT | flags & AT_STATX_SYNC_TYPE
+
+    def peek(path: bytes, lookup: int) -> tuple[int, ...] | None:
+        if _statx(AT_FDCWD, path, lookup | options, mask & INT | _STATX_BASIC_STATS, _buffer):
+            return None
+        uid, mode, inode, seconds, nanoseconds, major, minor = _STATX_SUMMARY.unpack_from(_buffer)
+        return os.makedev(major, minor), inode, mode, uid, seconds, nanoseconds
+
+    path = path_at(thread, dirfd, address, flags)
+    if not (record := thread.paths.peek(thread, dirfd, path, peek)):
+        file = file_named(thread, dirfd, path, flags)
+        directory, name, lookup = file.for_stat()
+        check(_statx(directory, name, lookup | options, mask & INT, _buffer), "statx")
+        if identity := file.identity:
+            _STATX_INODE.pack_into(_buffer, 32, identity[1])
+            _STATX_DEVICE.pack_into(_buffer, 136, os.major(identity[0]), os.minor(identity[0]))
+        record = file.record
+    memory.write(thread.tid, result, _with_record(record, *_STATX))
     return 0
 
 
-def _with_record(file: File, size: int, owner: int, mode: int, accessed: int, modified: int) -> memoryview:
-    """Apply the file's owner record to the structure in the buffer, and return that structure."""
-    record = file.record
+def _with_record(record: Record, size: int, owner: int, mode: int, accessed: int, modified: int) -> memoryview:
+    """Apply a file's owner record to the structure in the buffer, and return that structure."""
     _OWNER.pack_into(_buffer, owner, *record.owner)
     if record.mode is not None:
-        _MODE.pack_into(_buffer, mode, file.mode)
+        _MODE.pack_into(_buffer, mode, record.mode_of(_MODE.unpack_from(_buffer, mode)[0]))
     if record.is_in_time:
         _bytes[accessed : accessed + _TIME_BYTES] = _bytes[modified : modified + _TIME_BYTES]
     return _bytes[:size]
@@ -140,8 +163,6 @@ def chdir(thread: Thread, dirfd: int, path: int) -> Result:
 
 
 def chroot(thread: Thread, path: int, *_: int) -> Result:
-    if thread.may_skip(DAC_OVERRIDE | _SYS_CHROOT):
-        return None
     directory = _entered(thread, CWD, path)
     require(thread.credentials.effective & _SYS_CHROOT)
     return thread.paths.change_root(directory)

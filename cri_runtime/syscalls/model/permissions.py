@@ -41,6 +41,7 @@ CHOWN, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID, KILL, SETFCAP, SYS_PTRACE 
 )
 SEARCHES_ALL = DAC_OVERRIDE | DAC_READ_SEARCH
 """With either of these capabilities, a thread may enter every directory."""
+_SYS_NICE, _SYS_RESOURCE = mask_of("SYS_NICE"), mask_of("SYS_RESOURCE")
 _SETGID_PROGRAM = stat.S_ISGID | stat.S_IXGRP
 _SHARED_DIRECTORY = stat.S_ISVTX | stat.S_IWOTH
 
@@ -204,3 +205,14 @@ def may_inspect(who: Credentials, target: Credentials) -> bool:
     uid, gid = who.file_ids
     is_same_user = set(target.uids[:3]) == {uid} and set(target.gids[:3]) == {gid}
     return bool(who.effective & SYS_PTRACE) or (is_same_user and not target.permitted & ~who.effective)
+
+
+def may_schedule(who: Credentials, target: Credentials) -> bool:
+    """Return whether a thread may change the priority, the policy or the CPUs of another process."""
+    return bool(who.effective & _SYS_NICE) or who.uids[EFFECTIVE] in (target.uids[REAL], target.uids[EFFECTIVE])
+
+
+def may_limit(who: Credentials, target: Credentials) -> bool:
+    """Return whether a thread may read or change the resource limits of another process."""
+    is_same = {*target.uids[:FILE_SYSTEM]} == {who.uids[REAL]} and {*target.gids[:FILE_SYSTEM]} == {who.gids[REAL]}
+    return is_same or bool(who.effective & _SYS_RESOURCE)

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from knarr.cri_runtime.id_emulation.kernel import KernelProcesses
+from knarr.cri_runtime.id_emulation.kernel import KernelIpc, KernelProcesses
 from knarr.cri_runtime.id_emulation.mounts import Mounts
 from knarr.cri_runtime.linux import seccomp_profiles
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
+from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
 from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
@@ -27,10 +28,15 @@ class _Thread:
 @pytest.mark.parametrize(
     ("calls", "thread"),
     [
-        (table.WITH_NAMESPACES_32, _Thread(processes=KernelProcesses(Mounts(0, {}, []), print))),
+        (table.WITH_NAMESPACES_32, _Thread(processes=KernelProcesses(Mounts(0, {}, []), KernelIpc(), print))),
         (
             table.WITH_PTRACE,
-            _Thread(paths=UnionPaths, files=UnionFiles, processes=TracedProcesses, sockets=MessagingSockets),
+            _Thread(
+                paths=UnionPaths,
+                files=UnionFiles,
+                processes=TracedProcesses({}, IpcObjects("")),
+                sockets=MessagingSockets,
+            ),
         ),
     ],
     ids=["namespaces", "ptrace"],
@@ -65,7 +71,6 @@ MISSING = {
     "landlock_add_rule landlock_create_ruleset landlock_restrict_self": "the tracer's changes would bypass the rules",
     "listmount statmount name_to_handle_at": "they would describe the host's mounts",
     "lsm_get_self_attr lsm_list_modules lsm_set_self_attr": "they would describe the host's security modules",
-    "mq_getsetattr mq_notify mq_open mq_timedreceive mq_timedsend mq_unlink": "Landlock refuses to open a queue",
     "openat2": "the kernel cannot apply its restrictions to a merged file tree, and callers fall back to openat",
 }
 
