@@ -217,9 +217,10 @@ class UnionPaths:
         return _shown(thread, path) + (_DELETED if is_removed else b"")
 
     def _is_behind(self, node: Node, host: bytes) -> bool:
-        if len(node.path) > _DEEP_BYTES and not node.in_upper:  # the node may have another path for the same file
-            return os.path.samestat(node.st, os.lstat(host))
-        return node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino
+        if node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino:
+            return True
+        # The host path of a deep file may have been shortened.
+        return len(node.path) > _DEEP_BYTES and os.path.lexists(host) and os.path.samestat(node.st, os.lstat(host))
 
     def path_of(self, host: bytes, used: Mount | None = None) -> tuple[bytes, Mount, bool] | None:
         """Translate a host path into a path in the container.

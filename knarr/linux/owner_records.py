@@ -36,10 +36,10 @@ FIRST_TIME_NS = 2**32 * 10**9
 """The access time that encodes the owner 0:0. Each later nanosecond encodes a different pair of user and group IDs."""
 _GIDS = 4 * 10**9
 """The number of group IDs, starting at 0, that can be encoded in a file's access time."""
-_UIDS_MAX = 2**31
+_UIDS_MAX = 2_684_000_000
 """The number of user IDs, starting at 0, that can be encoded in a file's access time.
 
-The limit keeps the encoded time before the year 2446, which is the latest date that ext4 can store.
+The limit keeps the encoded time before May 2446, which is the latest date that ext4 can store.
 """
 _OPEN_MARK = b"+"
 NO_OWNER = b"*"
