@@ -355,6 +355,8 @@ def test_system_v_objects_have_owners(host):
         struct.pack_into("I", status, 4, 6)
         try_as(5)
         try_as(6)
+        libc.msgctl(queue, 2, status)
+        assert struct.unpack_from("I", status, 96) == (os.getpid(),)  # the last sender
         os.seteuid(0), os.seteuid(7)
         print(result(libc.msgctl(queue, 0, None)))
     """

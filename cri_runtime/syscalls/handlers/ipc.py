@@ -21,7 +21,9 @@ _RECORD = struct.Struct("=7I")
 """An object's record: its key, its user and group, its creator's user and group, its mode, and its creator's pid."""
 _PERMISSIONS = struct.Struct("=6I")
 """The start of ``struct ipc64_perm``, which has the same fields without the pid."""
-_CREATOR_PID_AT = 80
+_PID = struct.Struct("=I")
+_CREATOR_PID_AT, _USER_PIDS_AT = 80, {"shm": (84,), "sem": (), "msg": (96, 100)}
+"""Where the status of an object has the pid of its creator, and those of its last users."""
 _STATUS_BYTES = {"shm": 112, "sem": 104 if IS_X86 else 88, "msg": 120}
 _CREATE, _EXCLUSIVE, _PRIVATE_MODE = 0o1000, 0o2000, 0o700
 _SHM_RDONLY, _SHM_EXEC = 0o10000, 0o100000
@@ -123,7 +125,12 @@ def _report(thread: Thread, kind: str, number: int, command: int, address: int) 
         *ids, mode, pid = _RECORD.unpack(record)
         _PERMISSIONS.pack_into(status, 0, *ids, _PERMISSIONS.unpack_from(status)[-1] & ~0o777 | mode)
         if kind == "shm":
-            struct.pack_into("=I", status, _CREATOR_PID_AT, pid)
+            _PID.pack_into(status, _CREATOR_PID_AT, pid)
+    # The kernel has given the pids of this process's PID namespace. That of a process that has exited is lost.
+    for offset in _USER_PIDS_AT[kind] if thread.is_native else ():
+        user = thread.table.traced.get(*_PID.unpack_from(status, offset))
+        is_visible = user and user.identity.namespace == thread.identity.namespace
+        _PID.pack_into(status, offset, user.identity.inner_pid if user and is_visible else 0)
     memory.write(thread.tid, address, status.raw)
     return result
 

@@ -46,8 +46,10 @@ def test_a_link_keeps_its_record_when_it_is_used_and_its_target_gets_none(tmp_pa
 def test_an_owner_that_does_not_fit_into_a_time_is_refused(tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
     with pytest.raises(OSError, match="cannot belong to") as failure:
-        layer_format().record_owner(pipe, (2**31, 0))
+        layer_format().record_owner(pipe, (2_684_000_000, 0))
     assert failure.value.errno == errno.EOVERFLOW and recorded_owner(pipe) is None
+    layer_format().record_owner(pipe, highest := (2_683_999_999, 3_999_999_999))
+    assert recorded_owner(pipe) == highest
 
 
 @pytest.mark.parametrize("kind", ["file", "pipe"])
