@@ -33,6 +33,7 @@ VARIANTS = {
     r"tests/contract/control/differential/|tests/contract/engine/test_run_options.py": 50,
     r"tests/contract/engine/test_generated_builds.py::test_(both|other)": 30,
     r"tests/contract/ctl/test_yaml_spellings.py|tests/contract/engine/test_command_sequences.py": 10,
+    r"tests/e2e/test_call_sequences.py": 10,
     r"tests/contract/|tests/unit/|tests/sim/|tests/e2e/test_carried_trees.py": 3,
     r"tests/e2e/(test_interruptions.py::test_every_step_can|test_dev_histories.py|test_good_guest.py)": 3,
     r"": 1,
