@@ -64,10 +64,10 @@ class IpcObjects:
         )
         if is_translated:
             name = b"knarr-%08x-%08x-%s" % (self._key_mask, zlib.crc32(name), name[:200])
+        if is_translated and call == "mq_open" and flags & os.O_CREAT:
+            self.write("mq", os.fsdecode(name), b"")  # the kernel creates the queue even if Landlock then refuses it
         result = yield call, thread.scratch.put(name), flags, 0o600, attributes
-        if result >= 0 and is_translated and call == "mq_open":
-            self.write("mq", os.fsdecode(name), b"")
-        elif result >= 0 and is_translated:
+        if result >= 0 and is_translated and call == "mq_unlink":
             self.forget("mq", os.fsdecode(name))
         return result
 

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 _MESSAGE_BYTES_MAX = 1 << 18
+_TURNS_PER_STOP = 8
+"""While other descriptors are ready too, the stopped threads are handled only in one of this many turns."""
 _CAPABILITY_SETS = ("effective", "permitted", "inheritable", "bounding", "ambient", "no_new_privs")
 
 
@@ -95,8 +97,13 @@ class Server:
     def run(self) -> None:
         """Handle events until the tracer has ended, or the pod's supervisor has closed the socket."""
         tracer, callbacks = self._tracer, self._callbacks
+        turns = 0
         while not tracer.has_ended:
-            for fd, events in self._poll.poll(tracer.run_timers()):
+            ready = self._poll.poll(tracer.run_timers())
+            # Signals from a fast timer cause several stops each, which would leave almost no time for the calls.
+            if len(ready) > 1 and ready[0][0] == self._stops and (turns := turns + 1) % _TURNS_PER_STOP:
+                del ready[0]
+            for fd, events in ready:
                 callbacks[fd](events)
 
     def _on_stops(self, _: int) -> None:

@@ -1,6 +1,8 @@
 """The IPC objects of a pod are removed with the last pod that uses them, and no others are."""
 
+import ctypes
 import errno
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -44,3 +46,13 @@ def test_the_last_supervisor_removes_the_objects(tmp_path, monkeypatch):
 
 def test_a_pod_with_the_hosts_ipc_uses_the_hosts_keys():
     assert get(thread_of(ipc.IpcObjects("")), "shm", 42, 4096, 0o1666) is None
+
+
+def test_a_queue_is_recorded_even_if_it_cannot_be_opened(tmp_path):
+    name = ctypes.create_string_buffer(b"jobs")
+    thread = SimpleNamespace(tid=os.getpid(), scratch=SimpleNamespace(put=len))
+    steps = ipc.IpcObjects(str(tmp_path)).use_queue(thread, "mq_open", ctypes.addressof(name), os.O_CREAT, 0o666, 0)
+    next(steps)
+    with pytest.raises(StopIteration):
+        steps.send(-errno.EACCES)
+    assert [path.name.endswith("-jobs") for path in tmp_path.iterdir()] == [True]
