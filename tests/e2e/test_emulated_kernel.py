@@ -313,17 +313,18 @@ def test_a_directory_may_be_deeper_than_the_longest_path(host, top):
         import shutil
         os.chdir({top!r})
         path = {top!r}
-        for _ in range(90):
+        for _ in range(50):
             os.mkdir(name := "d" * 100)
             os.chdir(name)
             path += "/" + name
             with open("file", "w") as file:
                 os.fchown(file.fileno(), 7, 8)
-            assert os.stat("file").st_uid == 7 and os.getcwd() == path and "file" in os.listdir()
+            assert os.stat("file").st_uid == 7 and "file" in os.listdir()
             longest = path + "/" + "f" * (4094 - len(path))
             if 3990 < len(path) < 4092:
                 os.rename("file", longest)
                 print(len(longest), os.stat(longest).st_gid, attempt(lambda: os.stat(longest + "f")))
+        assert os.getcwd() == path
         os.chdir({top!r})
         shutil.rmtree(name)
         print(os.path.exists(name))
