@@ -112,7 +112,7 @@ class MessagingSockets(RoutedSockets):
         def send(_number: int, message: int) -> Steps:
             return self._send(thread, fd, memory.read(thread.tid, message, MESSAGE_BYTES), flags)
 
-        self._known(thread, fd)
+        self._known(thread, fd)  # refuses a descriptor that is not a socket, even if there are no messages
         return for_each_message(thread, messages, count, send)
 
     def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
@@ -163,7 +163,7 @@ class MessagingSockets(RoutedSockets):
             no_wait = socket.MSG_DONTWAIT if number and flags & _MSG_WAITFORONE else 0
             return self._receive(thread, fd, message, flags & ~_MSG_WAITFORONE | no_wait)
 
-        self._known(thread, fd)
+        self._known(thread, fd)  # refuses a descriptor that is not a socket, even if there are no messages
         return for_each_message(thread, messages, count, receive)
 
     def _correct_sender(self, thread: Thread, fd: int, address: int, room: int, size: int) -> None:
