@@ -121,8 +121,9 @@ def run_pods(host: Computer, batch: list[cases.Case]) -> int:
     return started
 
 
-def test_generated_pods() -> None:
-    with single_id("namespaces") as host:
+@pytest.mark.parametrize("isolation", ["namespaces", "ptrace"])
+def test_generated_pods(isolation: str) -> None:
+    with single_id(isolation) as host:
         host.ctl("up")
         for archive in reference.write_images(host.home):
             os.chown(archive, USER, USER)

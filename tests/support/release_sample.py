@@ -19,7 +19,7 @@ GROUPS = {
     r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner runs, because it resembles the GitHub workflow
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
     r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 0,
-    r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 20,
+    r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 12,
 }
 """How many groups of tests run, of those that a pattern matches. Tests form a group if the match, or the pattern's
 first parenthesis, is the same text."""
