@@ -27,6 +27,7 @@ DECLARED = {
     "the comparison is for another version of dockerd": "adapt tests/contract/engine/test_run_options.py to it",
     "the templates are those of docker 28": "put that version of docker first on the PATH",
     "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
+    "needs a standalone Python": "run 'uv python install' on a host that can reach GitHub, and delete .venv/wheels",
     "does not apply": "the other parameters of these tests cover it",
 }
 """How to run the tests, by the start of the reason."""
