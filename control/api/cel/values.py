@@ -144,10 +144,18 @@ def equal(one: Any, other: Any) -> bool:
             return equal(one.by_key(one), one.by_key(other))
         return all(map(equal_item, one, other, strict=False))
     if isinstance(one, dict) and isinstance(other, dict):
-        return len(one) == len(other) and all(key in other and equal_item(one[key], other[key]) for key in one)
+        return len(one) == len(other) and all(has_key(other, key) and equal_item(one[key], other[key]) for key in one)
     if type(one) is Optional and type(other) is Optional:
         return one is other if NONE in (one, other) else equal(one.value, other.value)
     return bool(one == other) and (type(one) is bool) == (type(other) is bool)
+
+
+def has_key(entries: dict[Any, Any], key: Hashable) -> bool:
+    """Return whether a map has a key. Unlike Python, CEL does not take ``true`` for 1, or ``false`` for 0."""
+    if key not in (0, 1):
+        return key in entries
+    spend(len(entries) // 100)
+    return any(equal(key, other) for other in entries)
 
 
 def equal_item(one: Any, other: Any) -> bool:

@@ -21,6 +21,7 @@ from knarr.control.api.cel.values import (
     check_int64,
     equal,
     equal_item,
+    has_key,
     to_uint64,
 )
 
@@ -104,7 +105,7 @@ def _is_in_list(value: Any, items: list[Any]) -> bool:
 
 @defines("@in(A, map<A,B>) bool")
 def _is_in_map(key: Any, entries: dict[Any, Any]) -> bool:
-    return not isinstance(key, list | dict) and key in entries
+    return not isinstance(key, list | dict) and has_key(entries, key)
 
 
 @defines("_[?_](list<A>, int) optional_type<A>", "_[?_](map<A,B>, A) optional_type<B>")
@@ -112,7 +113,7 @@ def lookup(container: Any, key: Any) -> Optional:
     """Look up a list index or a map key, and return the result as a CEL optional."""
     if isinstance(container, dict):
         try:
-            return Optional(container[key])
+            return NONE if key in (0, 1) and not has_key(container, key) else Optional(container[key])
         except KeyError, TypeError:
             return NONE
     if not isinstance(container, list):

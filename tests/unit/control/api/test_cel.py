@@ -23,6 +23,7 @@ int('-12') == -12 && int(2.9) == 2 && double('1e3') == 1000.0 && uint(3) == 3u &
 string(1.0) == '1' && string(0.25) == '0.25' && string(1e6) == '1e+06' && string(true) == 'true' && string(2u) == '2'
 type(1) == int && type('') == string && type([]) == list && type(null) == null_type && type(type(1)) == type
 'a' in {'a': 1} && 2 in [1, 2] && !(3 in [1, 2]) && {'a': 1}.a == 1 && has({'a': 1}.a) && !has({'a': 1}.b)
+!(dyn(true) in {1: 'a'}) && !{false: 'a'}[?dyn(0)].hasValue() && dyn({1: 2}) != {true: 2} && {1: 2}[dyn(1u)] == 2
 [1, 2, 3].filter(n, n > 1).map(n, n * 2) == [4, 6] && [1, 2, 3].map(n, n > 2, -n) == [-3] && [1] + [2] == [1, 2]
 [1, 2].exists_one(n, n == 2) && ![2, 2].exists_one(n, n == 2) && {'a': 1}.all(key, key == 'a') && [].all(n, false)
 [[1, 2], [3]].all(n, n.all(n, n > 0) && n.size() > 0)
