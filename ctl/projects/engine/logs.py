@@ -20,6 +20,12 @@ if TYPE_CHECKING:
 
 RESTART_POLL_S = 0.1
 START_POLL_S = 0.5
+START_DELAY_S = 0.05
+"""How long a program may write before the engine records its start. An automatic restart waits at least twice that."""
+
+
+def _is_live(state: ContainerState) -> bool:
+    return state["Running"] and not state["Restarting"]
 
 
 class Logs:
@@ -95,7 +101,11 @@ class Logs:
                 since = self._print(container, name, info["Config"]["Tty"], query)
                 query |= {"since": since, "tail": None}
             state = self._client.inspect_container(container.path)["State"]
-            has_more = state["Running"] or state["Restarting"] or state["StartedAt"] != info["State"]["StartedAt"]
+            has_restarted = state["StartedAt"] != info["State"]["StartedAt"]
+            # The log that has ended was that of an earlier run, if that run was live or the new one still is.
+            if info["Config"]["Tty"] and has_restarted and (_is_live(info["State"]) or _is_live(state)):
+                query["since"] = stamp_ns(state["StartedAt"]) / 10**9 - START_DELAY_S
+            has_more = state["Running"] or state["Restarting"] or has_restarted
             if not (query.get("follow") and has_more) or query.get("until"):
                 return state
             time.sleep(RESTART_POLL_S)
