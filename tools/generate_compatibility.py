@@ -33,7 +33,7 @@ REFUSED = "The request is **refused**."
 LOWERCASE_NAMES = ("knarr", "ctl ", "kubectl ", "kustomize ")
 
 OMITTED_PODS = (
-    "Pods with a failing liveness probe and a startup probe that cannot be run. After Kubernetes' kubelet restarts, it"
+    "Pods with a failing liveness probe and a startup probe that may not pass. After Kubernetes' kubelet restarts, it"
     " may briefly run the liveness probe, although the startup probe has never passed. knarr's kubelet does not.",
     "Pods in a crash loop whose environment variables come from a ConfigMap or Secret that is then deleted. Each"
     " kubelet notices the deletion only when its own back-off ends.",
@@ -47,7 +47,8 @@ POD_DIFFERENCES = (
     "Events and waiting containers have differently worded messages. The wording is identical only for "
     "`BackOff`, for `DNSConfigForming`, and for `FailedMount` when an object, key or host path is missing.",
     "If a container is waiting for a volume, knarr also shows the `FailedMount` message in its status.",
-    "knarr does not limit a pod's events. Kubernetes drops most events after the first 25 of each type.",
+    "knarr does not limit a pod's events. Kubernetes drops most events after the first 25 of each type, "
+    "in which case the restart count of a failing container is not compared.",
     "knarr applies no crash-loop back-off to a container that cannot be created. Restarting the kubelet "
     "does not reset a back-off.",
     "knarr keeps a container's previous log and `lastState` even after the container has finished.",
@@ -63,8 +64,8 @@ POD_DIFFERENCES = (
     "The symbolic link to a projected token or certificate belongs to root, and only the file itself belongs to the "
     "pod's user. If the link belonged to that user too, as in Kubernetes 1.37, `fs.protected_symlinks` would keep "
     "knarr's kubelet from following it.",
-    "If an optional ConfigMap or Secret is created while a pod is waiting, knarr fills its volume before a container "
-    "starts. In Kubernetes, the volume may still be empty then.",
+    "If an optional ConfigMap or Secret, or an annotation, is created while a pod is waiting, knarr fills its "
+    "volume before a container starts. In Kubernetes, the volume may still be empty then.",
 )
 """How knarr's kubelet differs from Kubernetes'. `tests/support/pod_twin/outcome.py` ignores these differences."""
 

@@ -4,6 +4,7 @@ import pytest
 from support.pod_twin.outcome import (
     as_in_1_34,
     awaits_restart,
+    differences,
     is_excused,
     of_log,
     of_status,
@@ -83,6 +84,13 @@ def test_only_the_user_of_the_link_to_a_token_is_ignored():
     others = ["file '/v/a' -> '..data/a' symbolic link 777 5:6", "file /v/..TIME/token regular file 600 5:6"]
     link = "file '/v/token' -> '..data/token' symbolic link 777"
     assert with_roots_token_links([f"{link} 5:6", *others]) == [f"{link} 0:6", *others]
+
+
+def test_a_restart_count_is_unknown_only_if_kubernetes_has_dropped_the_event_that_qualifies_it():
+    ours = {"web restarts": 1, "app restarts": 1, "event Warning BackOff web": True}
+    reference = {"web restarts": 4, "app restarts": 4, "drops Warning": True}
+    assert [line.split(":")[0] for line in differences(ours, reference)] == ["app restarts"]
+    assert len(differences(ours, reference | {"event Warning BackOff web": True})) == 2
 
 
 def test_only_an_optional_source_of_a_new_object_may_be_filled_early():

@@ -229,6 +229,7 @@ class Comparison:
 
     def _ignore_early_files(self, case, ours, reference):
         volumes = outcome.optional_volumes(case.pod, self._created_late[case.name])
+        volumes |= outcome.annotation_volumes(case.pod) if self._created_late[case.name] else set()
         for container in (*case.pod["spec"].get("initContainers", []), *case.pod["spec"]["containers"]):
             mounts = container.get("volumeMounts", [])
             for key in (f"{container['name']} log", f"{container['name']} previous log"):

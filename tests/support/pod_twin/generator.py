@@ -303,7 +303,8 @@ class _Generator:
             kind = self.pick("livenessProbe", "startupProbe")
             # After a restart, Kubernetes' kubelet briefly takes each running container for started. A race then decides
             # whether the liveness probe runs although the startup probe has never passed.
-            if spec.get("startupProbe", {}).get("failureThreshold") == 1:  # it cannot be run
+            startup = spec.get("startupProbe", {})
+            if startup.get("failureThreshold") == 1 or "exec" in startup:  # it cannot be run, or $(A) may be empty
                 del spec["startupProbe"]
             spec[kind] = handler | timing
         return spec

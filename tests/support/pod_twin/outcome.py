@@ -175,6 +175,7 @@ def without_early_files(ours, reference, mounts, volumes):
 
     This is a deliberate difference. If the ConfigMap or Secret of an optional volume is created while the pod waits,
     knarr fills the volume before it starts a container. Kubernetes may start the container with an empty volume.
+    The same holds for an annotation that is added meanwhile.
     ``mounts`` are the container's ``volumeMounts``, and ``volumes`` the names of the volumes in question.
     """
 
@@ -197,6 +198,11 @@ def optional_volumes(pod, objects):
         for kind, reference in (("ConfigMap", source.get("configMap", {})), ("Secret", source.get("secret", {})))
         if reference.get("optional") and (kind, reference.get("name", reference.get("secretName"))) in names
     }
+
+
+def annotation_volumes(pod):
+    """The names of the pod's volumes that show all of its annotations, which change when objects are created late."""
+    return {volume["name"] for volume in pod["spec"].get("volumes", []) if "'metadata.annotations'" in str(volume)}
 
 
 def is_busy(found):
@@ -249,13 +255,17 @@ def is_excused(attempts):
 
 def _differing_keys(ours, reference):
     keys = ours.keys() | reference.keys()
-    return {key for key in keys if ours.get(key) != reference.get(key) and not _is_unknown(key, reference)}
+    return {key for key in keys if ours.get(key) != reference.get(key) and not _is_unknown(key, ours, reference)}
 
 
-def _is_unknown(key, reference):
+def _is_unknown(key, ours, reference):
     """Whether Kubernetes has dropped the event, or removed the log, that ``key`` names."""
     if key.startswith("event"):
         return key not in reference and reference.get(f"drops {key.split()[1]}")
     if key.endswith("previous log"):
         return REMOVED_LOG.match("".join(reference.get(key, [])))
+    if key.endswith(" restarts") and reference.get("drops Warning"):
+        # These two events decide how the count is compared, so it is unknown if Kubernetes has dropped one of them.
+        events = tuple(f"event Warning {reason} {key.split()[0]}" for reason in ("BackOff", "Failed"))
+        return any(other.startswith(events) and other not in reference for other in ours)
     return key.startswith("drops")
