@@ -33,6 +33,7 @@ STAR = re.compile(r"[*?](/\+?0*1)?")
 NEVER: frozenset[int] = frozenset()
 HORIZON_S = 5 * 366 * 86400
 """How far ahead to search for the next start. Some dates, such as 30 February, never occur."""
+_ZONE_NAME_MAX = 64
 
 
 class CronError(ValueError):
@@ -186,6 +187,8 @@ def _range(field: Field, term: str) -> range:
 def zone_of(name: str) -> ZoneInfo:
     """The time zone called ``name``. Raises CronError."""
     try:
+        if len(name) > _ZONE_NAME_MAX:  # zoneinfo would try to import a package for each part of the name
+            raise ValueError("the name is too long")
         return ZoneInfo(name)
     except (ValueError, OSError, LookupError) as err:
         raise CronError(f"unknown time zone {name}") from err

@@ -4,12 +4,11 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from zoneinfo import ZoneInfo
 
 from knarr.control.api.cel.library.standard import quotient
 from knarr.control.api.cel.overloads import define, defines
 from knarr.control.api.cel.values import SECOND, Duration, Timestamp
-from knarr.control.api.formats import times
+from knarr.control.api.formats import cron, times
 from knarr.formats.units import parse_duration
 
 TEXT_MAX = 1000
@@ -71,8 +70,8 @@ def _zone(name: str) -> tzinfo:
     try:
         if offset := re.fullmatch(r"([+-]?)(\d\d?):(\d\d)", name):
             return timezone(timedelta(hours=int(offset[2]), minutes=int(offset[3])) * int(f"{offset[1]}1"))
-        return UTC if name in ("", "UTC") else ZoneInfo(name[:TEXT_MAX])
-    except KeyError, OSError, ValueError:
+        return UTC if name in ("", "UTC") else cron.zone_of(name)
+    except ValueError:
         raise ValueError(f"unknown time zone {name}") from None
 
 

@@ -80,7 +80,9 @@ def test_a_schedule_can_be_a_duration() -> None:
     assert list(cron.parse("@every 1m30s").between(1000, 1200)) == [1090, 1180]
 
 
-@pytest.mark.parametrize("name", ["Mars/Olympus", "", "../etc/passwd", "/etc/passwd", "Europe", "a\0"])
+@pytest.mark.parametrize(
+    "name", ["Mars/Olympus", "", "../etc/passwd", "/etc/passwd", "Europe", "a\0", "Asia/" * 500 + "Tokyo"]
+)
 def test_unknown_time_zones_are_rejected(name: str) -> None:
     with pytest.raises(cron.CronError, match="unknown time zone"):
         cron.zone_of(name)
