@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -223,6 +224,10 @@ def test_an_upgrade_by_pip_leaves_no_old_files(directory: Path, wheel: Path) -> 
     if archive.returncode:
         pytest.skip(f"needs the commit {LAST_WITH_TOP_LEVEL_PACKAGES}: run the tests in a complete clone")
     subprocess.run(["tar", "-xC", source], input=archive.stdout, check=True)
+    # Only today's tools for the build have been downloaded.
+    current = tomllib.loads((PROJECT / "pyproject.toml").read_text())["build-system"]["requires"]
+    settings = source / "pyproject.toml"
+    settings.write_text(re.sub(r"(?s)requires = \[.*?\]", f"requires = {current}", settings.read_text(), count=1))
     upgraded = Environment(directory, "upgraded")
     fresh = Environment(directory, "fresh")
     upgraded.pip("install", "--no-deps", build(directory, source, "--wheel"))

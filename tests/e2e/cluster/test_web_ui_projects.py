@@ -62,7 +62,8 @@ def project(request: pytest.FixtureRequest, cluster: Any, tmp_path: Path) -> Ite
     command = [str(Path(sys.executable).with_name("ctl")), "dev", f"--run-on={request.param}"]
     with (tmp_path / "output").open("w") as output:
         options = {"cwd": directory, "env": environment_for(cluster.state_dir), "stdout": output, "stderr": output}
-        with subprocess.Popen(command, stdin=subprocess.DEVNULL, **options) as dev:
+        # Under nohup, ctl would inherit an ignored SIGHUP.
+        with subprocess.Popen(["env", "--default-signal=HUP", *command], stdin=subprocess.DEVNULL, **options) as dev:
             (tmp_path / "pid").write_text(str(dev.pid))
             yield directory
             dev.terminate()
