@@ -7,7 +7,7 @@ pod's own processes is not here: see ``shim`` for namespaces, and ``ptrace_isola
 import errno
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -30,7 +30,7 @@ from knarr.linux.privileges import may_isolate
 from knarr.network.loopback.addresses import NEEDS_NAMESPACES, read_addresses
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
-lazy from knarr.cri_runtime.ptrace_isolation import filters, loopback_network, staging, tmpfs
+lazy from knarr.cri_runtime.ptrace_isolation import filters, ipc, loopback_network, staging, tmpfs
 
 _RUNTIME = Path(__file__).parent.parent
 
@@ -99,6 +99,9 @@ class Isolation(Protocol):
     def unmount(self, path: str) -> None:
         """Unmount a temporary file system on the node. Containers that have mounted it can still use it."""
 
+    def remove_ipc_objects(self, shm: Path) -> None:
+        """Remove the IPC objects that a killed supervisor has left, unless another pod uses its /dev/shm ``shm``."""
+
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
         """Set up the mount ``row`` so that it shows the path ``inside`` from the merged image ``layers``.
 
@@ -156,6 +159,9 @@ class _Namespaces:
 
     def unmount(self, path: str) -> None:
         umount2(path, MNT_DETACH)
+
+    def remove_ipc_objects(self, shm: Path) -> None:
+        pass  # they have ended with their namespace
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
         # Start with an empty work directory, because the kernel refuses one that a volatile overlay has used.
@@ -217,6 +223,10 @@ class _Ptrace:
 
     def unmount(self, path: str) -> None:
         pass
+
+    def remove_ipc_objects(self, shm: Path) -> None:
+        with suppress(FileNotFoundError):  # the pod has had no container
+            ipc.release(os.open(ipc.directory_for(str(shm)), os.O_RDONLY))
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
         row.update({"source": str(writable / "upper"), "lower": [*layers], "sub_path": inside})

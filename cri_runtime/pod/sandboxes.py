@@ -19,6 +19,7 @@ from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.creation import ipc_donor
 from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorExited
 from knarr.cri_runtime.pod.events import Kind
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.records import SandboxRecord
 from knarr.cri_runtime.pod.reports import finalize_containers, on_event
 from knarr.cri_runtime.pod.sandbox_pool import SandboxPool
@@ -253,7 +254,12 @@ class Sandboxes:
         sandbox.supervisor = None
         sandbox.record = replace(sandbox.record, ready=False)
         _abort_execs(sandbox)
-        self._runtime.spawn(self._stop(sandbox))
+        self._runtime.spawn(self._stop_without_supervisor(sandbox))
+
+    async def _stop_without_supervisor(self, sandbox: Sandbox) -> None:
+        await self._stop(sandbox)
+        # An ordinary stop must not do this, because after a reboot the recorded IDs belong to other objects.
+        isolation().remove_ipc_objects(self._runtime.sandbox_state(_shm_owner(sandbox)) / SHARED / SHM)
 
     async def stop(self, name: str) -> None:
         """Kill a sandbox's containers, and release its network and namespaces. Unknown IDs are ignored."""

@@ -97,6 +97,15 @@ def test_ipc_objects_belong_to_their_pod_and_outlive_their_container(host):
     until(lambda: number.strip() not in (row.split()[1] for row in Path("/proc/sysvipc/shm").read_text().splitlines()))
 
 
+def test_the_ipc_objects_of_a_killed_supervisor_are_removed(host):
+    host.start("orphan", container("main", f"{SHMGET.format('0o1600')}; {IDLE}"), restartPolicy="Never")
+    number = until(lambda: host.kubectl("logs", "orphan")).strip()
+    first_process = int(host.sh("orphan", "cut -d' ' -f1 /proc/1/stat"))
+    os.kill(procfs.Stat(first_process).parent, signal.SIGKILL)
+    until(lambda: number not in (row.split()[1] for row in Path("/proc/sysvipc/shm").read_text().splitlines()))
+    host.kubectl("delete", "pod", "orphan")
+
+
 def test_a_failed_probe_runs_the_hook_and_restarts_the_container_with_new_files(host):
     script = "trap 'echo bye >/dev/termination-log; exit 3' USR1; echo run >>/shared/story; cat /shared/story"
     lifecycle = {"preStop": {"exec": {"command": ["sh", "-c", "echo hook >>/shared/story; kill -USR1 1; sleep 60"]}}}
