@@ -26,6 +26,8 @@ services:
   reason: If a pod refuses, knarr tries another.
 - match: 'affinity.*starting-pod.*: knarr (one backend|refused); kube-proxy (one backend|refused)$'
   reason: A client stays with a pod that is chosen at random, and that pod may or may not listen.
+- match: '^(?!outside.*external-local)(host|outside|pod to NodePort).*affinity.*starting-pod.*: knarr (timeout|accepted and reset); kube-proxy one backend$'
+  reason: The same, if the client stays with a pod that does not listen, and the userspace proxy hides that refusal.
 - match: '^pod to ClusterIP .*host-backend.*: knarr .*masqueraded; kube-proxy 1'
   reason: The userspace proxy serves Services with backends outside the pod network, and so hides the client's address.
 - match: 'to ClusterIP .*internal-local.*: knarr refused; kube-proxy timeout$'
