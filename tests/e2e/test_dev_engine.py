@@ -75,8 +75,7 @@ def test_compose_watch_corrects_only_the_synced_files(isolation: str) -> None:
         check_corrections(app, "ctl compose watch", "ctl compose")
 
 
-@pytest.mark.long
-def test_without_namespaces_a_service_has_only_its_plain_url() -> None:
+def test_without_namespaces_a_service_has_its_urls() -> None:
     with new_host(is_root=False) as other:
         other.isolation = "ptrace"
         other.prepare(test_dev.CREATE_TOOLS)
@@ -88,8 +87,8 @@ def test_without_namespaces_a_service_has_only_its_plain_url() -> None:
         with app.running("ctl dev") as output:
             output.expect("web is ready")
             app.expect_page("$(ctl url service/web)", "one")
-            assert "leave out --https" in app.sh("! ctl url --https web")
-            assert app.sh("ctl get services -o name") == "service/kubernetes\n"
+            assert app.sh("ctl url container/app-web-1") == app.sh("ctl url service/web")
+            app.expect_page("--insecure $(ctl url --https web)", "one")
 
 
 @pytest.mark.parametrize("command", ["dev", pytest.param("compose watch", marks=pytest.mark.long)])

@@ -16,7 +16,7 @@ def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:
     targets = {}
     for port, bindings in sorted(published.items()):
         sockets = tuple(Socket(item["HostIp"] or ANY, int(item["HostPort"])) for item in bindings)
-        targets[port] = Target(scheme_of(port), sockets, is_http=speaks_http(port))
+        targets[port] = Target(scheme_of(port), sockets, is_http=speaks_http(port), is_published=True)
     return targets
 
 

@@ -75,6 +75,7 @@ class Target:
         is_http: whether the port is known to speak HTTP. The scheme is "http" for unknown ports too.
         may_redirect: whether the server also has an HTTPS port, and so may redirect the client to HTTPS.
         is_listening: whether the server behind a host port listens. If set, no test connection is made.
+        is_published: whether the sockets are published ports of a Docker container.
         cluster_ips: the socket addresses that are a Service's cluster IPs.
         external_ips: the socket addresses that a manifest specifies, which another cluster may also use.
     """
@@ -95,6 +96,7 @@ class Target:
     is_listening: bool | None = None
     cluster_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
+    is_published: bool = False
     is_extra: bool = False
     is_http: bool = False
     may_redirect: bool = False

@@ -188,7 +188,9 @@ class Shell:
         return None
 
     def _places(self, target: Target, inside: Socket) -> list[Socket]:
-        places = self._translate(inside)
+        # With ptrace, the Docker engine opens its ports on the host itself, so the report lists only the cluster's.
+        is_direct = target.is_published and self._report_dir and Layout(self._report_dir.parent).ptrace.exists()
+        places = [_from_this_host(inside)] if is_direct else self._translate(inside)
         self._check_owner(inside, inside.port == target.node_port)
         self._check_cluster(target, inside)
         return places
@@ -228,7 +230,7 @@ class Shell:
         if self._forwarded is None:
             if self._is_remote and is_local(inside.host):
                 raise Unreachable(f"{inside.host} is an address of this host, which is not part of the cluster")
-            return [Socket(LOCALHOST, inside.port) if inside.host == ANY else inside]
+            return [_from_this_host(inside)]
         wildcard = f"{ANY}:{inside.port}" if is_local(inside.host) else ""
         ports = [port for port in self._forwarded if port["cluster"] in (str(inside), wildcard)]
         if not ports:
@@ -277,6 +279,10 @@ class Shell:
             self._failures[place] = _connect(place, self._is_quick)
         if failure := self._failures[place]:
             raise failure
+
+
+def _from_this_host(listener: Socket) -> Socket:
+    return Socket(LOCALHOST, listener.port) if listener.host == ANY else listener
 
 
 def proxy_request_dir(state_dir: Path) -> Path | None:
