@@ -55,10 +55,12 @@ spec: {selector: {app: shop}, ports: [{port: 80, targetPort: 8000}]}
 
 DENY_NAMESPACES = """
 import ctypes, os, struct, sys
-unshare, setns, mount = {"x86_64": (272, 308, 165), "aarch64": (97, 268, 40)}[os.uname().machine]
+unshare, setns, mount, ptrace = {"x86_64": (272, 308, 165, 101), "aarch64": (97, 268, 40, 117)}[os.uname().machine]
 rules = [(0x20, 0, 0, 0)]  # load the number of the system call
 for call, error in ((unshare, 1), (setns, 1), (mount, 1), (435, 38)):  # EPERM, and ENOSYS for clone3, like Docker
     rules += [(0x15, 0, 1, call), (6, 0, 0, 0x50000 + error)]
+if "DENY_PTRACE" in os.environ:
+    rules += [(0x15, 0, 1, ptrace), (6, 0, 0, 0x50001)]
 code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in [*rules, (6, 0, 0, 0x7FFF0000)]))
 libc = ctypes.CDLL(None)
 assert libc.prctl(38, 1, 0, 0, 0) == libc.prctl(22, 2, struct.pack("HP", len(rules) + 1, ctypes.addressof(code))) == 0
@@ -224,7 +226,8 @@ def test_other_programs_get_a_cluster_where_namespaces_are_denied(project: Proje
     assert project.run(*UNPRIVILEGED, "python", "-c", SCRIPT).stdout.endswith("kubeconfig Running\n")
     assert "deployment.apps/shop created" in project.run(*UNPRIVILEGED, *CTL_COMMAND.split()).stdout
     assert project.run("ctl", "test-cluster", "--no-containers", "sh", "-c", "exit 7", check=False).returncode == 7
-    refused = project.run(*UNPRIVILEGED, "ctl", "test-cluster", "true", check=False)
+    assert " Ready " in project.run(*UNPRIVILEGED, "ctl", "test-cluster", "--", "ctl", "get", "nodes").stdout
+    refused = project.run("env", "DENY_PTRACE=1", *UNPRIVILEGED, "ctl", "test-cluster", "true", check=False)
     assert refused.returncode == 1
     assert "--no-containers" in refused.stderr
 
