@@ -78,7 +78,7 @@ STRUCTS = {
     "Image": """ID=Id RepoTags:[] RepoDigests:[] Parent Comment Created? Container? ContainerConfig?:*Config
         DockerVersion Author Config:*ImageConfig Architecture Variant? Os OsVersion? Size:int64 VirtualSize?:int64
         GraphDriver:GraphDriver RootFS:RootFS Metadata:ImageMetadata""",
-    "ImageConfig": """User? ExposedPorts?:{port}Empty Env?:[] Entrypoint?:[] Cmd?:[] Volumes?:{}Empty WorkingDir?
+    "ImageConfig": """User? ExposedPorts?:{}Empty Env?:[] Entrypoint?:[] Cmd?:[] Volumes?:{}Empty WorkingDir?
         Labels?:{} StopSignal? ArgsEscaped?:bool Healthcheck?:*Healthcheck OnBuild?:[] Shell?:[]""",
     "RootFS": "Type? Layers?:[]",
     "ImageMetadata": "LastTagTime:time",

@@ -37,6 +37,7 @@ IDIOMS = [
     ("container inspect", "{{range.NetworkSettings.Networks}}{{.IPAddress}}{{end}}{{if.State.Running}}up{{end}}"),
     ("container inspect", "{{.ID}} {{.Mounts}} {{.HostConfig.RestartPolicy}} {{.Config.ExposedPorts}}"),
     ("container inspect", "{{.Id}} {{.Mounts}} {{.HostConfig.CapAdd}}"),
+    ("image inspect", '{{index .Config.ExposedPorts "80/tcp"}}'),
     ("volume inspect", "json"),
     ("ps", r'table {{upper .Names}}\t{{.Image}}\t{{.Ports}}\t{{.Mounts}}\t{{.Label "a.b/c"}}'),
 ]

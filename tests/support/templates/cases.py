@@ -62,7 +62,9 @@ DOCUMENTED: dict[str, Callable[[Comparison], object]] = {
     "a name of the JSON": lambda c: c.is_only_refused_there(
         "executing", r"\.(Id|Dns\w*|HostIp|NanoCpus|Cpu\w+)\b|index \S*Port"
     ),
-    "an empty container": lambda c: c.form == "ps" and c.is_only_refused_there("^failed to execute.*out of range"),
+    "an empty container": lambda c: (
+        c.form == "ps" and c.is_only_refused_there("^failed to execute.*(out of range|incompatible types)")
+    ),
     "older versions of the API": lambda c: c.form == "image inspect" and "AttachStderr" in (c.actual or ""),
     "a memory address": lambda c: c.actual and re.search("0x[0-9a-f]{10}", c.expected or ""),
     "the names of docker's types": lambda c: (
