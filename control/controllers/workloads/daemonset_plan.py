@@ -257,6 +257,8 @@ def _rolling_update(
         in_progress = sum(len(place.live) > 1 for place in eligible)
         return [place.name for place in [*broken, *serving[: max(0, surge - in_progress)]]], []
     missing = sum(not any(checker.is_available(pod) for pod in place.live) for place in eligible)
+    # As in Kubernetes, a node that should no longer have a pod counts too, until its pod has terminated.
+    missing += sum(not place.should_run and not place.live and bool(place.pods) for place in places)
     max_unavailable = max(1, scaled_value(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
     return [], [pod for place in [*broken, *serving[: max(0, max_unavailable - missing)]] for pod in place.live]
 

@@ -64,6 +64,11 @@ histories:
   versions: ['1.34', '1.35', '1.36']
   when: '^(?=.*"Parallel")(?=.*"RollingUpdate").*("minReadySeconds": [1-9]|"broken")'
   diverges: true
+- match: '^statefulset: pods/web-\d metadata labels controller-revision-hash: '
+  reason: Before 1.37, a parallel rollout replaces a higher pod although a lower one is terminating.
+  versions: ['1.34', '1.35', '1.36']
+  when: '^(?=.*"Parallel")(?=.*"RollingUpdate").*"deletionTimestamp"'
+  diverges: true
 - match: 'pods/\S+ metadata labels topology.kubernetes.io/zone: .*, Kubernetes null'
   reason: Before 1.35, pods do not get the topology labels of their node.
   versions: ['1.34']

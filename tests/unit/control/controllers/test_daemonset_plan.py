@@ -265,3 +265,15 @@ def test_only_a_rolling_update_surges_beside_a_terminating_pod(strategy: str, cr
     (pod,) = reconcile(owner, "v1", [node("n1")], [], True, NOW).create
     pod.metadata.deletionTimestamp.seconds = int(NOW)
     assert len(reconcile(owner, "v1", [node("n1")], [pod], True, NOW).create) == created
+
+
+def test_a_rollout_waits_for_a_pod_that_terminates_on_a_node_that_no_longer_matches() -> None:
+    nodes = [node(f"n{number}", {"disk": "ssd"}) for number in range(3)]
+    cluster = FakeCluster(daemons(pod={"nodeSelector": {"disk": "ssd"}}), *nodes)
+    cluster.run()
+    nodes[0].metadata.labels.clear()
+    cluster.mark = "v2"
+    assert [node_of(pod) for pod in cluster.step().delete] == ["n0"]
+    assert not cluster.step().delete
+    cluster.follow()
+    assert len(cluster.step().delete) == 1
