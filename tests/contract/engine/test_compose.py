@@ -26,11 +26,8 @@ import pytest
 
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
 QUICK = {"ctl": ("edits", "flags", "migrations", "secrets", "tests"), "docker": ("networks",)}
-WITH_PTRACE = {
-    "hardened": [pytest.mark.fails_with_ptrace("a container keeps the value that the host has for a sysctl")],
-}
 CASES = [
-    pytest.param(program, name, marks=[*WITH_PTRACE.get(name, ()), *(() if name in quick else [pytest.mark.long])])
+    pytest.param(program, name, marks=() if name in quick else pytest.mark.long)
     for program, quick in QUICK.items()
     for name in PROJECTS
 ]

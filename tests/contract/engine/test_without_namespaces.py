@@ -18,7 +18,7 @@ COUNTS = {
     "buildkit": (25, 0),
     "cgroups": (0, 13),
     "command_sequences": (6, 0),
-    "compose": (63, 2),
+    "compose": (65, 0),
     "compose_messages": (9, 0),
     "compose_sequences": (2, 0),
     "containers": (17, 1),

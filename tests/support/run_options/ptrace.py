@@ -42,7 +42,8 @@ def _is_unchecked_limit(difference: Difference) -> bool:
 def _belongs_to_the_user(difference: Difference) -> bool:
     if "--user" not in difference.options or not difference.is_about(r"file /(\.dockerenv|dev/.*|etc/(host|resolv).*)"):
         return False
-    return re.sub(r" \d+:\d+ ", " 0:0 ", difference.actual) == difference.expected
+    # A device such as /dev/kvm keeps the group that it has on the host.
+    return difference.expected in (re.sub(r" \d+:(\d+) ", ids, difference.actual) for ids in (" 0:0 ", r" 0:\1 "))
 
 
 def _has_all_capabilities(difference: Difference) -> bool:
