@@ -46,7 +46,8 @@ class Results:
         for case in ElementTree.parse(report).iter("testcase"):
             if case.find("failure") is not None or case.find("error") is not None:
                 self.failed += 1
-            elif (skip := case.find("skipped")) is not None:
+            # JUnit lists an expected failure as a skip, although the test has run.
+            elif (skip := case.find("skipped")) is not None and skip.get("type") != "pytest.xfail":
                 self.skipped[skip.get("message", "")].append(f"{case.get('classname')}.{case.get('name')}".lstrip("."))
             else:
                 self.passed += 1

@@ -108,6 +108,16 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
     assert capsys.readouterr().out.endswith("test_a.test_lacks_programs\n1 passed, 3 failed, 2 skipped\n")
 
 
+def test_an_expected_failure_is_no_skip(tmp_path):
+    case = '<testcase classname="a" name="test_a"><skipped type="pytest.{}" message="the reason"/></testcase>'
+    (report := tmp_path / "report.xml").write_text(
+        f"<testsuite>{case.format('xfail')}{case.format('skip')}</testsuite>"
+    )
+    results = Results()
+    results.add(report)
+    assert (results.passed, results.skipped) == (1, {"the reason": ["a.test_a"]})
+
+
 def test_only_our_own_variable_makes_skips_fail(monkeypatch):
     monkeypatch.delenv("KNARR_TEST_STRICT", raising=False)
     monkeypatch.setenv("CI", "true")
