@@ -1,11 +1,13 @@
 """What ``make release-check`` samples, reports and repeats."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 import release
+from long import test_campaigns
 from support import retries, seeds
 from support.release_sample import sample
 
@@ -56,6 +58,21 @@ def test_every_sample_has_the_single_id_all_of_ptrace_and_one_guest_with_systemd
     assert all((release.PROJECT / test.partition("::")[0]).exists() for test in always)
     samples = {tuple(sample([*always, *rotating, *never], seed)) for seed in range(20)}
     assert samples == {(*always, test) for test in rotating}
+
+
+@pytest.mark.parametrize(
+    "tests",
+    [
+        [f"tests/long/test_campaigns.py::test_campaign[{name}]" for name in test_campaigns.CAMPAIGNS],
+        [f"{path.relative_to(release.PROJECT)}::test_x" for path in (release.PROJECT / "tests/e2e").rglob("test_*.py")],
+    ],
+    ids=["campaigns", "files"],
+)
+def test_what_one_release_leaves_out_runs_in_another(tests):
+    samples = [set(sample(tests, seed)) for seed in range(60)]
+    never = set(tests).difference(*samples)
+    assert all(re.search(r"\[(guest-|host-container|host-no-userns)", test) for test in never), never
+    assert all(len(chosen) < len(tests) - len(never) for chosen in samples)
 
 
 def test_two_releases_share_no_seed_of_a_generated_case(monkeypatch):
