@@ -159,6 +159,7 @@ def server(text: str, *ports: str, **more: object) -> dict:
     }
 
 
+@pytest.mark.long
 def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory) -> None:
     namespace = f"-n {project.path.name}"
     web = server("one", "127.0.0.1:15432:5432", "8400:8000", "8401:8000", healthcheck={"test": "exit 1"})
@@ -258,7 +259,8 @@ def test_a_replaced_file_reaches_the_pod_and_a_failed_job_runs_again(project: Di
     project.sh(f"ctl dev --down {namespace}")
 
 
-@pytest.mark.parametrize("place", ["engine", pytest.param("pods", marks=pytest.mark.long)])
+@pytest.mark.parametrize("place", ["engine", "pods"])
+@pytest.mark.long
 def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory, place: str) -> None:
     def write_hook(code: str) -> None:
         show = "import time; print('serving', open('/data/state').read(), flush=True); time.sleep(600)"

@@ -36,6 +36,7 @@ volumes: {data: }
 """
 
 
+@pytest.mark.long
 def test_the_commands_act_on_the_pods(project: Directory) -> None:
     dev = f"ctl dev -n {project.path.name}"
     fetch = "ctl compose run --rm -w /app manage python3 fetch.py http://db:8000/table"

@@ -74,6 +74,7 @@ def test_volumes_and_the_address_outlive_a_pod(project: Directory, dev: str) -> 
     project.sh(f"{dev} --down --volumes")
 
 
+@pytest.mark.long
 def test_an_image_is_pulled_to_learn_its_volumes(project: Directory, dev: str) -> None:
     image = "127.0.0.1:5000/database:1"
     project.sh(f"ctl image build -t {image} db && ctl image push {image} && ctl image rm {image}")

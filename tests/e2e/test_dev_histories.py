@@ -16,10 +16,10 @@ pytestmark = [
 ]
 host = test_dev.host
 
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in chosen_seeds(range(100, 200))]
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in (1, *chosen_seeds(range(100, 200)))]
 
 
-@pytest.mark.parametrize("seed", [1, 2, *LONG])
+@pytest.mark.parametrize("seed", [2, *LONG])
 def test_no_history_loses_data_or_changes_the_objects_of_others(host: Host, seed: int) -> None:
     with RealDriver(host, f"history{seed}-") as driver:
         history = History(driver, seed)

@@ -37,7 +37,7 @@ class Host(Computer):
         return self.ctl(*RUN, "--rm", *flags, "box", "python3", "-uc", PRELUDE + textwrap.dedent(program))
 
 
-@pytest.fixture(scope="module", params=["subordinate IDs", "single ID", "ptrace"])
+@pytest.fixture(scope="module", params=[pytest.param("subordinate IDs", marks=pytest.mark.long), "single ID", "ptrace"])
 def host(request):
     isolation = "ptrace" if request.param == "ptrace" else "namespaces"
     with Host(has_ids=request.param == "subordinate IDs", isolation=isolation) as host:

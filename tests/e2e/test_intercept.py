@@ -383,6 +383,7 @@ volumes: {data: {}}
 
 
 @mainly_on("engine")
+@pytest.mark.long
 def test_dev_builds_a_local_service_only_after_its_program(project: Directory, place: str) -> None:
     project.save("compose.yaml", COMPOSE)
     project.save("Dockerfile", "FROM tools\nENV WORD=image\nCOPY server.py /\nCOPY built /\n")  # it lacks that file

@@ -126,6 +126,7 @@ def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir
     assert result.returncode == 0 and f'"{isolation}"' in result.stdout, result.stderr
 
 
+@pytest.mark.long
 def test_the_demo_falls_back_to_simulated_nodes_and_says_so(state_dir):
     result = ctl(WITHOUT_ISOLATION, state_dir, "demo")
     assert result.returncode == 0, result.stdout + result.stderr

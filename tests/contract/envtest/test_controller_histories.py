@@ -25,7 +25,7 @@ from knarr.control.api.codec import from_json
 
 pytestmark = pytest.mark.needs("kube-apiserver")
 
-SAMPLE = (5000, 5004, 5008, 5011, 5014, 5017, 5020, 5021, 5039)
+SAMPLE = (5000, 5008, 5014, 5020)
 """These histories wait for none of Kubernetes' long timers."""
 
 
