@@ -18,6 +18,8 @@ from support import abilities, event_loops, isolation, parts, programs, scheduli
 from knarr.linux.directories import remove_tree
 
 TESTS = Path(__file__).parent
+LONG_TIMEOUT_S = 900
+"""The time limit of a long test that sets none. The release check runs four at once, possibly on a slow host."""
 
 isolation.enter()
 event_loops.install()
@@ -59,6 +61,10 @@ def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if part := config.getoption("part"):
         items[:] = [item for item in items if _part_of(item) == part]
+    if config.getoption("timeout", None) is None:  # a marker would override the flag
+        for item in items:
+            if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
+                item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     if hasattr(config, "workerinput"):
         _schedule(items)
 
