@@ -154,7 +154,6 @@ def long(*values):
     ],
     indirect=["user"],
 )
-@pytest.mark.long
 def test_a_copy_works_and_leaves_the_original_alone(user, release, nodes):
     original = user.state
     if release:

@@ -38,7 +38,7 @@ def test_many_seeds_include_every_operation_and_fault():
     assert [kind for kind in (*FAULTS, *ACTIONS, *REACTIONS) if not counts[kind]] == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_gives_the_same_trace_in_another_process():
     assert_replays("control", range(3))
 

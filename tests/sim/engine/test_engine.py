@@ -37,7 +37,7 @@ def test_a_seed_gives_the_same_trace_in_another_process():
     assert_replays("engine", range(3))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_random_runs_find_the_unlocked_check_in_remove():
     failure = first_failure("engine", range(1000), plant="unlocked-remove")
