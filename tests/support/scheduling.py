@@ -31,6 +31,35 @@ LONGEST = (
     "e2e/test_guides.py",
 )
 """The directories and files that keep one worker busy for longest. They start first, in this order."""
+OPTIONAL = (
+    "contract/ctl/test_compose_files.py",
+    "contract/ctl/test_kubectl_templates.py",
+    "contract/ctl/test_yaml_spellings.py",
+    "contract/engine/test_command_sequences.py",
+    "contract/engine/test_compose_sequences.py",
+    "contract/engine/test_docker_templates.py",
+    "contract/engine/test_generated_builds.py",
+    "contract/engine/test_run_options.py",
+    "contract/envtest/test_controller_histories.py",
+    "contract/envtest/test_controller_scenarios.py",
+    "contract/envtest/test_generated_requests.py",
+    "contract/envtest/test_scheduler_situations.py",
+    "contract/envtest/test_served_versions.py",
+    "e2e/cluster/test_lessons.py",
+    "e2e/test_carried_trees.py",
+    "e2e/test_dev.py",
+    "e2e/test_dev_charts.py",
+    "e2e/test_dev_compose.py",
+    "e2e/test_dev_continuity.py",
+    "e2e/test_dev_engine.py",
+    "e2e/test_dev_skaffold.py",
+    "e2e/test_dev_suggestions.py",
+    "e2e/test_kind.py",
+    "e2e/test_nested.py",
+    "e2e/test_remedies.py",
+    "e2e/test_testkit.py",
+)
+"""The files whose tests CI skips if a slow host has used up its time. They are costly, and test no guarantee."""
 
 
 def rank(path: PurePath) -> int:

@@ -1,12 +1,13 @@
 """The declared reasons for skipping a test. In our CI, a skip for any other reason fails the run.
 
-Declare only what a host cannot install, such as a feature of its kernel. A program belongs in ``tests/judges.sh``.
+Declare only what a host cannot change, such as a feature of its kernel. A program belongs in ``tests/judges.sh``.
 """
 
 import os
 
 GUEST = "make test-long K=guest-cgroup2 runs them in a virtual machine"
 OTHER_KERNEL = "run them on a kernel that has this feature"
+OUT_OF_TIME = "this host was too slow to run the optional tests before the deadline"
 
 DECLARED = {
     "this host has more than cgroup v2": GUEST,
@@ -29,6 +30,7 @@ DECLARED = {
     "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
     "needs a standalone Python": "run 'uv python install' on a host that can reach GitHub, and delete .venv/wheels",
     "does not apply": "the other parameters of these tests cover it",
+    OUT_OF_TIME: "make test-rest runs them if DEADLINE is not set",
 }
 """How to run the tests, by the start of the reason."""
 

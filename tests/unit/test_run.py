@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,16 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
 
     assert summarize(results, is_strict=True) == 3
     assert capsys.readouterr().out.endswith("test_a.test_lacks_programs\n1 passed, 3 failed, 2 skipped\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seconds_left", "totals"), [(None, "2 passed"), (3600, "2 passed"), (-1, "1 passed, 1 skip")])
+def test_only_optional_tests_are_skipped_and_only_after_the_deadline(run_pytest, seconds_left, totals):
+    files = dict.fromkeys(("e2e/test_kind.py", "e2e/test_other.py"), "def test_plain(): pass")
+    flags = [] if seconds_left is None else [f"--deadline={time.time() + seconds_left}"]
+    lines = run_pytest(files, "-rp", *flags)
+    assert "PASSED tests/e2e/test_other.py::test_plain" in lines
+    assert lines[-1].startswith(totals)
 
 
 def test_an_expected_failure_is_no_skip(tmp_path):

@@ -9,7 +9,8 @@ TESTS = Path(__file__).parents[1]
 
 
 def test_the_order_names_tests_that_exist() -> None:
-    assert [place for place in (*scheduling.LONGEST, *scheduling.ORDER) if not (TESTS / place).exists()] == []
+    places = (*scheduling.LONGEST, *scheduling.ORDER, *scheduling.OPTIONAL)
+    assert [place for place in places if not (TESTS / place).exists()] == []
 
 
 @pytest.mark.parametrize("marker", ["", "quick", "slow", "needs"])

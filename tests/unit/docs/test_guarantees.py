@@ -54,11 +54,12 @@ def test_a_row_of_ownership_names_its_function_if_the_file_has_long_tests() -> N
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_each_named_test_has_a_variant_that_is_not_long() -> None:
+def test_each_named_test_has_a_variant_that_ci_always_runs() -> None:
     named = {test for table in GUARANTEES.values() for tests in table.values() for test in tests}
     named.update(ownership_tests())
     files = sorted({f"tests/{name.partition('::')[0]}" for name in named})
-    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "-m", "not long", *files]
+    selection = ["-m", "not long and not optional", *files]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", *selection]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
     functions = set(re.findall(r"^tests/(\S+\.py::\w+)", result.stdout, re.MULTILINE))
