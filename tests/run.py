@@ -13,7 +13,7 @@ from xml.etree import ElementTree
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
-from support import scheduling, skips, stopping
+from support import skips, stopping
 
 from knarr.installation.packages import PACKAGES
 
@@ -21,13 +21,12 @@ PROJECT = Path(__file__).parents[1]
 
 # Four workers on two CPUs, since the tests often wait. Tests with the marker "serial" run apart, one file per worker.
 # The other optional tests come last, so that a slow host spends its time on those that it may not skip.
-OPTIONAL = [f"tests/{name}" for name in scheduling.OPTIONAL]
 PHASES = {
     "quick": [("--dist=loadgroup", "-m", "not long", "tests")],
     "rest": [
         ("--dist=loadgroup", "-m", "not serial and not optional and not long", "tests"),
         ("--dist=loadfile", "-m", "serial and not long", "tests/e2e"),
-        ("--dist=loadgroup", "-m", "not serial and not long", *OPTIONAL),
+        ("--dist=loadgroup", "-m", "not serial and optional and not long", "tests"),
     ],
 }
 INTERRUPTED = 2
