@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-VERSION = "0.10.0"
+VERSION = "0.11.0"
 """The version of knarr. Each release increments the minor version, and docs/upgrading.md is ordered by it."""
 KUBERNETES_MINOR = "1.37"
 """The version of Kubernetes whose API knarr serves."""

@@ -21,7 +21,7 @@ BEFORE_MOVES = "d82ec96e"
 BEFORE_RECORDED_OWNERS = "104700a96"
 BEFORE_ENFORCED_MODES = WITH_KUBERNETES_1_36 = "3d4c7cbc0"
 BEFORE_DERIVED_LIMITS = "06f9722f0"
-PREVIOUS = "06f9722f0"
+PREVIOUS = "0960817b5"
 """The only release that may run beside this one. Of the others, only the stored data must open."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 

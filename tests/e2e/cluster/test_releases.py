@@ -232,7 +232,13 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade(host, previous, tmp_path
 @pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
 @pytest.mark.parametrize(
     "commit",
-    [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS, releases.BEFORE_ENFORCED_MODES, releases.PREVIOUS],
+    [
+        releases.BEFORE_MOVES,
+        releases.BEFORE_RECORDED_OWNERS,
+        releases.BEFORE_ENFORCED_MODES,
+        releases.BEFORE_DERIVED_LIMITS,
+        releases.PREVIOUS,
+    ],
 )
 def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade(rootless, commit):
     old = releases.unpack(commit, rootless.home / "release")
