@@ -9,7 +9,9 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
+
+lazy import aiohttp
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.protos.knarr import stream_pb2 as pb
@@ -17,9 +19,6 @@ from knarr.streams.channels import STDOUT
 from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient
 from knarr.streams.status import exit_code_of
 from knarr.streams.transport import flush, in_background, log_stream_error
-
-if TYPE_CHECKING:
-    import aiohttp
 
 log = logging.getLogger(__name__)
 
@@ -196,6 +195,4 @@ def http_error() -> type[Exception]:
 
     Calling this in an except clause avoids importing aiohttp until an error occurs.
     """
-    import aiohttp
-
     return aiohttp.ClientError

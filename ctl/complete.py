@@ -8,6 +8,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.completion.candidates import find_candidates
 from knarr.ctl.completion.cursor import Cursor, locate_cursor, split
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.main import ROOT, SECTIONS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,8 +23,6 @@ def complete(
 ) -> None:
     """Print completions for ``line``, which ends at the cursor. ``breaks`` are the characters at which bash splits
     words."""
-    from knarr.ctl.main import ROOT, SECTIONS
-
     cursor = locate_cursor(ROOT, split(line)[1:] or [""])
     cli.echo(render(find_candidates(cursor, SECTIONS), cursor, shell, breaks), nl=False)
 

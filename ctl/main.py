@@ -13,6 +13,15 @@ from knarr.ctl.lib import defaults
 from knarr.ctl.lib.interrupts import keep_interrupts
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
+lazy from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
+lazy from knarr.ctl.lib.errors import CtlError, report
+lazy from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
+lazy from knarr.ctl.lib.parsing.helptext import help_page
+lazy from knarr.ctl.local.state import unfinished
+lazy from knarr.ctl.local.state.named_clusters import state_dir_of
+lazy from knarr.ctl.plugins import exec_plugin, find_plugin
+lazy from knarr.installation.portable import needs_linux
+lazy from knarr.installation.release import release
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -210,9 +219,6 @@ class _Root(Group):
     def find(self, name: str) -> Command | Group | None:
         """Look up a top-level command. Raises CtlError if the command needs Linux and this is another system."""
         if name in LINUX_COMMANDS and sys.platform != "linux":
-            from knarr.ctl.lib.errors import CtlError
-            from knarr.installation.portable import needs_linux
-
             raise CtlError(needs_linux(f"'ctl {name}'"))
         return super().find(name)
 
@@ -230,16 +236,12 @@ ROOT = _Root(
 def run(words: Sequence[str]) -> Any:
     """Run a command line, and return the command's result. Errors propagate to the caller."""
     if "--version" in words[:1]:
-        from knarr.installation.release import release
-
         return echo(f"ctl version {release()} (knarr)")
     try:
         command, context, values = read(ROOT, words, Context)
         if context.cluster_name is not None:
             _select_cluster(context, context.cluster_name)
         if context.given_flags:
-            from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
-
             check_target_flags(context, values)
             override_runtime_variable(context)
         _warn_of_interruptions(context)
@@ -250,8 +252,6 @@ def run(words: Sequence[str]) -> Any:
     except UsageError:
         if words[0].startswith("-") or ROOT.find(words[0]):
             raise
-        from knarr.ctl.plugins import exec_plugin, find_plugin
-
         if not (plugin := find_plugin(words)):
             raise
         return exec_plugin(plugin)
@@ -259,8 +259,6 @@ def run(words: Sequence[str]) -> Any:
 
 def _select_cluster(context: Context, name: str) -> None:
     """Point the context at the state directory of the cluster called ``name``. Raises CtlError."""
-    from knarr.ctl.local.state.named_clusters import state_dir_of
-
     if "state_dir" in context.given_flags:
         raise UsageError("--cluster and --state-dir both select a cluster: omit one of them")
     context.state_dir = state_dir_of(name)
@@ -271,16 +269,12 @@ def _warn_of_interruptions(context: Context) -> None:
     """Report the commands that were interrupted while they changed the local cluster."""
     state_dir = vars(context).get("state_dir") or defaults.STATE_DIR  # as a string: pathlib takes longer to load
     if os.access(f"{state_dir}/{defaults.UNFINISHED}", os.F_OK) and context.command_path[0] not in QUIET_COMMANDS:
-        from knarr.ctl.local.state import unfinished
-
         for warning in unfinished.warnings(context.layout.state_dir):
             echo(warning, err=True)
 
 
 def help_of(path: Sequence[str]) -> str:
     """Return the help page of the command at ``path``, such as ``["image", "ls"]``."""
-    from knarr.ctl.lib.parsing.helptext import help_page
-
     return help_page(ROOT, path, SECTIONS)
 
 
@@ -298,8 +292,6 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
 
     If ``warm_directory`` is set, first try to run the command in the preloaded background process found there.
     """
-    from knarr.ctl.lib.errors import report
-
     keep_interrupts()
     try:
         code = warm.run(warm_directory, words) if warm_directory else None
@@ -318,8 +310,6 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
 
 def _suggest_alternative(words: Sequence[str]) -> None:
     """After a failure, print a hint if the command line means something else in minikube or kind."""
-    from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
-
     if hint := advice_after_failure(words):
         echo(f"Hint: {hint}", err=True)
 

@@ -2,6 +2,8 @@
 
 import os
 import sys
+lazy from pathlib import Path
+lazy from shutil import which
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
@@ -10,15 +12,12 @@ from knarr.ctl.lib.parsing import cli
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
 
 PREFIX = "kubectl-"
 
 
 def find_plugin(words: Sequence[str]) -> list[str]:
     """Return the command line of the kubectl plugin with the longest matching name, or [] if none matches."""
-    from shutil import which
-
     names = [*words]
     for at, word in enumerate(words):
         if word.startswith("-"):
@@ -33,8 +32,6 @@ def find_plugin(words: Sequence[str]) -> list[str]:
 
 def exec_plugin(command: Sequence[str]) -> None:
     """Replace this process with a kubectl plugin. ``$KUBECONFIG`` defaults to the local cluster's kubeconfig."""
-    from pathlib import Path
-
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
     if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):
@@ -59,8 +56,6 @@ def list_(
 
 
 def _executables() -> Iterator[Path]:
-    from pathlib import Path
-
     for directory in dict.fromkeys(os.environ.get("PATH", "").split(os.pathsep)):
         try:
             paths = sorted(Path(directory).iterdir())

@@ -39,6 +39,7 @@ from knarr.linux import procfs
 from knarr.linux.compat import pidfd_open
 from knarr.linux.constants import SO_PEERCRED
 from knarr.processes.forks import has_changed, module_mtimes
+lazy from knarr.ctl.local.host.processes import read_pid_file
 
 IDLE_S = 300
 MODULES = (
@@ -74,8 +75,6 @@ def main(directory: Path, *leaders: int) -> None:
 
 
 def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
-    from knarr.ctl.local.host.processes import read_pid_file  # slow to load, so only with the lock
-
     if not (process := read_pid_file(directory / warm.SUPERVISOR)):
         return
     supervisor = pidfd_open(process.pid)

@@ -6,6 +6,7 @@ client raise ``CtlError``. They are imported on first use, so that ``import knar
 """
 
 import os
+lazy from importlib import import_module
 
 if os.path.islink(f"{__path__[0]}/ctl"):  # noqa: PTH114 - pathlib takes long to load
     # In a git checkout, the subpackages are symbolic links to top-level directories. Import them from their real paths,
@@ -37,8 +38,6 @@ __all__ = ["Client", "Cluster", "CtlError", "Namespace", "PortabilityWarning", "
 def __getattr__(name: str) -> Any:
     if name not in _LAZY_MODULES:
         raise AttributeError(f"module 'knarr' has no attribute {name!r}")
-    from importlib import import_module
-
     module = import_module(_LAZY_MODULES[name])
     value = getattr(module, name)
     globals()[name] = value

@@ -25,14 +25,18 @@ from typing import TYPE_CHECKING
 import pytest
 
 import knarr as api
+lazy from knarr.ctl.testkit.cluster import OVERRIDING_VARIABLES
+lazy from knarr.ctl.testkit.docker_run import DockerRun
+lazy from knarr.ctl.testkit.environment import client_environment, hide_other_daemon
+lazy from knarr.ctl.testkit.keeper import Keeper
+lazy from knarr.ctl.testkit.programs import EXIT_SIGNAL
+lazy from knarr.ctl.testkit.remedies import export_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
     from types import FrameType
     from typing import Any
 
-    from knarr.ctl.testkit.docker_run import DockerRun
-    from knarr.ctl.testkit.keeper import Keeper
 
 __all__ = [
     "knarr",
@@ -50,6 +54,12 @@ __all__ = [
     "pytest_terminal_summary",
     "pytest_unconfigure",
 ]
+
+
+def __dir__() -> list[str]:
+    """Hide the lazy imports from pytest, which would load them all while it looks for fixtures."""
+    return __all__
+
 
 _SESSION = pytest.StashKey["api.TemporaryCluster"]()
 _SHARED = pytest.StashKey[dict[str, "Any"]]()
@@ -139,9 +149,6 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
     """Point this process and its children to the run's Docker engine, if the user has asked for one."""
     if _DOCKER in config.stash or not (has_flag or config.getini("knarr_docker")):
         return
-    from knarr.ctl.testkit.docker_run import DockerRun
-    from knarr.ctl.testkit.environment import client_environment, hide_other_daemon
-
     stack = ExitStack()
     ends_process = _ends_process()
     # Clean up at exit, after the test suite's own atexit functions, because they may still use the engine.
@@ -197,8 +204,6 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture(scope="session")
 def knarr_cluster(request: pytest.FixtureRequest) -> Iterator[api.Cluster]:
     """A running ``knarr.Cluster`` with the Kubernetes HTTP API, separate from the ``knarr`` fixture's cluster."""
-    from knarr.ctl.testkit.keeper import Keeper
-
     config = request.config
     nodes = int(config.getini("knarr_nodes") or 1)
     machines = int(config.getini("knarr_machines"))
@@ -279,8 +284,6 @@ def knarr(knarr_session: api.TemporaryCluster, request: pytest.FixtureRequest) -
 @pytest.fixture
 def knarr_env(knarr: api.Namespace, pytestconfig: pytest.Config) -> Iterator[api.Namespace]:
     """Like the ``knarr`` fixture, but also sets KUBECONFIG and DOCKER_HOST for client libraries and subprocesses."""
-    from knarr.ctl.testkit.environment import client_environment
-
     variables = knarr.env
     if _DOCKER in pytestconfig.stash and not variables["DOCKER_HOST"]:  # the cluster has no containers
         variables["DOCKER_HOST"] = pytestconfig.stash[_DOCKER].host
@@ -301,7 +304,6 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
     if cluster is None:
         yield
         return
-    from knarr.ctl.testkit.programs import EXIT_SIGNAL
 
     def check(is_finished: bool) -> None:
         try:
@@ -369,9 +371,6 @@ def _add_section(report: Any, title: str, text: str) -> None:
 
 def _keep_own_cluster(cluster: api.Cluster, keeper: Keeper) -> str:
     """Keep the cluster of the ``knarr_cluster`` fixture, and return the commands that reach it and remove it."""
-    from knarr.ctl.testkit.cluster import OVERRIDING_VARIABLES
-    from knarr.ctl.testkit.remedies import export_command
-
     variables: dict[str, str | None] = dict.fromkeys(OVERRIDING_VARIABLES)
     variables["KUBECONFIG"] = str(cluster.kubeconfig)
     return f"{export_command(variables, os.environ)}\n{keeper.keep()}"

@@ -8,6 +8,9 @@ import re
 import tempfile
 from pathlib import Path
 
+lazy import grpc_tools
+lazy from grpc_tools import protoc
+
 from knarr.protos import jsonform, plain, type_stubs
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -30,9 +33,6 @@ def generate(root: Path = ROOT) -> None:
 
 def _run_protoc(root: Path, descriptors: Path) -> None:
     """Run protoc to generate the Python code, and save its descriptor set, with comments, as ``descriptors``."""
-    import grpc_tools
-    from grpc_tools import protoc
-
     files = sorted(str(path.relative_to(root)) for path in root.glob("protos/*/*.proto"))
     include = Path(grpc_tools.__file__).parent / "_proto"
     outputs = [f"--{kind}_out={root}" for kind in ("python", "pyi", "grpc_python")]

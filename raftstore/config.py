@@ -12,6 +12,7 @@ from knarr.raftstore import limits, membership
 from knarr.raftstore.auth.tokens import SIMPLE_TTL_S, SimpleTokens, Tokens
 from knarr.raftstore.compactor import ByRevision, Periodic, Policy
 from knarr.rpc.serving import TLS
+lazy from knarr.raftstore.auth.jwt import TTL_S, JWTTokens, read_signer
 
 PEER_URLS = "peer-urls"
 """The gRPC metadata key under which a member sends its own peer URLs when it probes another member."""
@@ -104,8 +105,6 @@ class Config:
             return SimpleTokens(time.monotonic, self.auth_token_ttl_s)
         if kind != "jwt":
             raise ValueError(f"--auth-token: {kind!r} is neither simple nor jwt")
-        from knarr.raftstore.auth.jwt import TTL_S, JWTTokens, read_signer  # imported lazily: cryptography is large
-
         try:
             settings = dict(option.split("=", 1) for option in options)
             files = (Path(settings[key]) if key in settings else None for key in ("pub-key", "priv-key"))

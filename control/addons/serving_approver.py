@@ -2,11 +2,14 @@
 
 from collections.abc import Iterable
 
+lazy from cryptography import x509
+
 from knarr.control.api import meta
 from knarr.control.api.security.nodecertificates import SERVING
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
+lazy from knarr.control.controllers.auth.signing import LOOPBACK, denial_reason
 
 API_SERVICE = "default/kubernetes"
 RETRY_S = 1.0
@@ -21,10 +24,6 @@ def decide(
     """
     if request.spec.signerName != SERVING or request.status.conditions:
         return None
-    from cryptography import x509  # imported late, because it takes 8 MB of memory
-
-    from knarr.control.controllers.auth.signing import LOOPBACK, denial_reason
-
     # Kubernetes' signer keeps every requested name, and components reach the API server on loopback.
     reserved = {*LOOPBACK, *api_service.spec.clusterIPs}
     denial = denial_reason(request.spec, x509.load_pem_x509_csr(request.spec.request), nodes, reserved)

@@ -6,6 +6,7 @@ The module-level functions use the default registry, ``KNOWN``, which the whole 
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
+lazy import difflib
 
 from knarr.control.api.groups import SERVED
 from knarr.control.api.groups.addons import missing_crd_hint
@@ -247,8 +248,6 @@ def missing_type_hint(name: str) -> str:
 
 def closest(text: str, names: Iterable[str]) -> str:
     """The name that is closest to a misspelt one, or "" if none is close."""
-    import difflib
-
     return next(iter(difflib.get_close_matches(text, names, n=1)), "")
 
 

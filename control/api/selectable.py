@@ -7,6 +7,7 @@ from knarr.control.api.formats.selectors import FieldSelector, SelectorError, pa
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.api.storage import claims
+lazy from knarr.control.api.formats import jsonpath
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -86,8 +87,6 @@ def _selectable_fields(kind: Kind) -> Fields:
 
 
 def _path_getter(path: str) -> Callable[[Any], str]:
-    from knarr.control.api.formats import jsonpath
-
     def value(obj: ApiObject) -> str:
         try:
             return jsonpath.show(jsonpath.find(path, to_json(obj))[0])

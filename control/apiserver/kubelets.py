@@ -14,6 +14,7 @@ from urllib.parse import quote, urlencode
 
 import grpc
 from grpc._cython import cygrpc
+lazy import aiohttp
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.control import spdystreams
@@ -31,7 +32,6 @@ from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 
 if TYPE_CHECKING:
-    import aiohttp
     from google.protobuf.message import Message
 
     from knarr.protos.calls_pb2 import StreamCall
@@ -289,8 +289,6 @@ class HttpKubelet:
 
     async def _get(self, url: str, query: dict[str, str]) -> AsyncGenerator[bytes]:
         """Yield the body of a response in chunks."""
-        import aiohttp  # imported lazily: an apiserver with only knarr's kubelets may never need it
-
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             self._session = aiohttp.ClientSession(timeout=timeout)

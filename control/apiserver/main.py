@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING
 
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import errors
@@ -65,9 +64,8 @@ from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.metrics_server import render_page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import Reloading
-
-if TYPE_CHECKING:
-    from knarr.control.apiserver.rest.gateway import Gateway
+lazy from knarr.control.apiserver.rest.connections import serving
+lazy from knarr.control.apiserver.rest.gateway import Gateway
 
 log = logging.getLogger(__name__)
 
@@ -141,9 +139,6 @@ async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> Async
     if not options.rest_listen:
         yield
         return
-    from knarr.control.apiserver.rest.connections import serving
-    from knarr.control.apiserver.rest.gateway import Gateway
-
     tls = _server_context(options.tls) if options.tls else None
     async with serving(Gateway(registry, relay, options.kubelet_tls).application(), options.rest_listen, tls):
         yield
@@ -153,8 +148,6 @@ def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable
     """A factory for the web UI's HTTP API. It imports aiohttp only when called."""
 
     def create(authenticate: Authenticate) -> Gateway:
-        from knarr.control.apiserver.rest.gateway import Gateway
-
         return Gateway(registry, relay, options.kubelet_tls, authenticate)
 
     return create

@@ -24,7 +24,13 @@ from knarr.rpc.blocking_client import Service, methods_of
 from knarr.rpc.lite_tls import Files
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
+lazy from knarr.control.api.custom.definitions import kinds_of
+lazy from knarr.control.api.pods.images import images_of, workload_kinds
+lazy from knarr.control.client.connection import Connection
+lazy from knarr.control.client.failover import BlockingFailover
+lazy from knarr.control.client.http.connection import HttpConnection
 lazy from knarr.control.client.http.login import Login
+lazy from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 lazy from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 
@@ -81,14 +87,10 @@ class Client(Objects, Subresources, Insight):
         if service is not None:
             return
         if login is not None:
-            from knarr.control.client.http.connection import HttpConnection
-
             self._connection = HttpConnection(login, blocking)
         elif blocking:
             self._service = _blocking_service(servers, tls)
         else:
-            from knarr.control.client.connection import Connection
-
             self._connection = Connection(servers, tls, more_servers)
 
     @property
@@ -126,8 +128,6 @@ class Client(Objects, Subresources, Insight):
 
     def go_over_http(self, login: Login) -> None:
         """Use the cluster's HTTP API from now on. Active calls continue."""
-        from knarr.control.client.http.connection import HttpConnection
-
         if self.is_http:
             return
         if self._service is not None:
@@ -162,9 +162,6 @@ class Client(Objects, Subresources, Insight):
         The custom kinds can then be used like built-in kinds. Their manifests can be decoded, and their protobuf
         classes are available from ``knarr.control.api.kinds``.
         """
-        from knarr.control.api.custom.definitions import kinds_of
-        from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
-
         response = await self._call(self._stub.Definitions, pb.DefinitionsRequest(name=name))
         for packed in response.definitions:
             definition = unpack(CustomResourceDefinition, packed)
@@ -199,8 +196,6 @@ class Client(Objects, Subresources, Insight):
         return list((await self._call(self._stub.WorkloadImages, request)).images)
 
     async def _list_workload_images(self) -> list[str]:
-        from knarr.control.api.pods.images import images_of, workload_kinds
-
         await self.learn()
         served = {(resource.type.api_version, resource.type.kind) for resource in await self.resources()}
         images: set[str] = set()
@@ -229,8 +224,6 @@ def _blocking_service(servers: Sequence[str], tls: TLS | None) -> Any:
     """Return a cluster API stub whose methods are blocking calls."""
     methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
     if len(servers) != 1:
-        from knarr.control.client.failover import BlockingFailover
-
         return BlockingFailover(servers, methods, tls)
     endpoint = target_of(servers[0])
     if tls is not None and not tls.go_rules:

@@ -1,8 +1,13 @@
 """Convert gRPC failures to ApiError, using the attached Kubernetes Status if present and otherwise the gRPC code."""
 
+lazy from google.protobuf.message import DecodeError
+lazy from google.rpc.status_pb2 import Status as RpcStatus
+
 from knarr.control.api import errors
 from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.blocking_connection import NotGrpc
+lazy from knarr.control.api.status import from_status
+lazy from knarr.protos.k8s.meta_v1_pb2 import Status
 
 DETAILS = "grpc-status-details-bin"
 
@@ -55,12 +60,6 @@ def to_api_error(failure: CallFailed, server: str) -> errors.ApiError:
 
 
 def _unpack_status(value: bytes) -> errors.ApiError | None:
-    from google.protobuf.message import DecodeError  # imported here: most commands never need it
-    from google.rpc.status_pb2 import Status as RpcStatus
-
-    from knarr.control.api.status import from_status
-    from knarr.protos.k8s.meta_v1_pb2 import Status
-
     try:
         status = Status()
         has_status = any(detail.Unpack(status) for detail in RpcStatus.FromString(value).details)

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
+lazy from binascii import a2b_base64
 
 from knarr.installation import portable
 
@@ -89,6 +90,4 @@ def pem_file(path: Path, entry: Mapping[str, Any], name: str) -> Path | None:
 @cache
 def _as_file(data: str) -> Path:
     """Write the data to a private file of this process, because TLS libraries expect files."""
-    from binascii import a2b_base64
-
     return Path(portable.private_file(a2b_base64(data)))

@@ -14,6 +14,7 @@ from knarr.control.api.kinds import by_message
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.commands.listing import run_inline
 from knarr.control.commands.output import json_text
+lazy from knarr.control.api.patching.threeway import three_way_patch
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -81,8 +82,6 @@ def create_patch(manifest: Manifest, live: ApiObject, overwrite: bool = True) ->
 
     Raises BadRequest if there is a conflict and ``overwrite`` is false.
     """
-    from knarr.control.api.patching.threeway import three_way_patch
-
     kind = by_message(live)
     obj = manifest.obj
     desired = configuration_of(obj, manifest.known_fields())

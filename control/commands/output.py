@@ -3,6 +3,8 @@
 import json
 from typing import Any
 
+lazy from knarr.control.commands import yaml_output
+
 
 def json_text(document: object, indent: int | None = None) -> str:
     """Format JSON like kubectl, with sorted keys and with HTML-unsafe characters escaped."""
@@ -15,8 +17,6 @@ def json_text(document: object, indent: int | None = None) -> str:
 
 def to_yaml(document: dict[str, Any]) -> str:
     """Format a document like ``kubectl -o yaml``."""
-    from knarr.control.commands import yaml_output  # imported lazily: the YAML library is slow to load
-
     return yaml_output.dump(document)
 
 

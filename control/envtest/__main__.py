@@ -3,25 +3,26 @@
 import gc
 import os
 import sys
+from importlib import import_module
 
 from knarr.control.envtest import flags
 from knarr.control.envtest.report import report
+lazy from knarr.control.envtest.server import serve
+lazy from knarr.processes.process import configure_logging, run
 
 
 def main() -> None:
     """Run the API server until SIGTERM."""
-    # envtest first runs --help, so parse the flags before importing the server.
+    # envtest first runs --help, so parse the flags before the server is imported.
     args, warnings = flags.parse(sys.argv[1:])
     gc.disable()  # imports create no garbage
-    import knarr.network.aiohttp_without_cas  # noqa: F401
-    from knarr.control.envtest.server import serve
-    from knarr.processes.process import configure_logging, run
-
+    import_module("knarr.network.aiohttp_without_cas")
+    server = serve(args, warnings, os.environ.get(flags.CONTROLLERS_VARIABLE, ""))
     gc.freeze()
     gc.set_threshold(10_000)
     gc.enable()
     configure_logging("kube-apiserver", level="debug" if args.v >= flags.DEBUG_VERBOSITY else "info")
-    run(serve(args, warnings, os.environ.get(flags.CONTROLLERS_VARIABLE, "")))
+    run(server)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,9 @@ from knarr.control.envtest.report import report
 from knarr.control.envtest.unimplemented import IGNORED
 from knarr.rpc.tls import TLS
 from knarr.storage.temporary import plain_temp_dir
+lazy from knarr.control.client import Client
+lazy from knarr.control.controllers.controller import Environment
+lazy from knarr.control.controllers.main import SELECTABLE, run_controllers
 
 log = logging.getLogger(__name__)
 
@@ -37,8 +40,6 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
     options = replace(_options_of(args), enabled_gates=gates)
     if not controllers.strip():
         return await apiserver.serve_options(options)
-    from knarr.control.controllers.main import SELECTABLE  # most suites need none of these modules
-
     try:
         selected = select_controllers(controllers, (*CONTROLLERS, *SELECTABLE))
     except ValueError as err:
@@ -83,10 +84,6 @@ def _options_of(args: argparse.Namespace) -> Options:
 
 
 async def _run_controllers(address: str, names: Collection[str], ready: asyncio.Event) -> None:
-    from knarr.control.client import Client
-    from knarr.control.controllers.controller import Environment
-    from knarr.control.controllers.main import SELECTABLE, run_controllers
-
     await ready.wait()
     async with Client(address, field_manager="kube-controller-manager") as client:
         env = Environment(client)

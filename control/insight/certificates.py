@@ -6,6 +6,8 @@ This module is pure (it does no I/O).
 from collections.abc import Sequence
 from shlex import quote
 
+lazy from cryptography import x509
+
 from knarr.control.api.networking.hostnames import patterns_of
 from knarr.control.api.networking.ingress import certificate_problem
 from knarr.control.insight.checklist import Checklist, Issue
@@ -16,8 +18,6 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 
 def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cluster: ClusterView) -> None:
     """Check that the TLS Secrets cover every host, and that their certificates are currently valid."""
-    from cryptography import x509
-
     usable = [secret for secret in secrets if not certificate_problem(secret)]
     names = list[str]()
     if not usable:

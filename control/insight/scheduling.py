@@ -35,6 +35,8 @@ from knarr.control.scheduler.storage import StorageView, storage_of
 from knarr.control.scheduler.topology_spread import default_selector
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.control.scheduler.devices.claims import pod_claims_of, taken_by
+lazy from knarr.control.scheduler.devices.inventory import inventory_of
 
 if TYPE_CHECKING:
     from knarr.control.scheduler.devices.claims import PodClaims
@@ -104,9 +106,6 @@ class Placement:
         )
 
     def _device_claims(self) -> PodClaims:
-        from knarr.control.scheduler.devices.claims import pod_claims_of, taken_by
-        from knarr.control.scheduler.devices.inventory import inventory_of
-
         key = f"{self.pod.metadata.namespace}/"
         return pod_claims_of(
             self.pod,

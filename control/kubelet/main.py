@@ -14,6 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
 from knarr.concurrency.tasks import TaskGroup
 from knarr.containers.component_records import read_records
 from knarr.containers.node_files import LOGINS, MOUNT_SYNTAX, POD_LOGS, NodeFiles, NodeMount
@@ -62,6 +64,9 @@ from knarr.rpc.serving import TLS, running, shared_server
 from knarr.rpc.shared_port import Load
 from knarr.storage import full_disk
 from knarr.storage.moved_paths import MovedPaths
+lazy from knarr.control.kubelet.api.access import Access
+lazy from knarr.control.kubelet.api.configz import configuration
+lazy from knarr.control.kubelet.api.server import http_server
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -147,8 +152,6 @@ def _wireguard_key_and_port(args: argparse.Namespace) -> str:
     """
     if args.wireguard_key is None:
         return ""
-    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
     key = X25519PrivateKey.from_private_bytes(b64decode(args.wireguard_key.read_text()))
     return f"{b64encode(key.public_key().public_bytes_raw()).decode()}:{args.wireguard_port}"
 
@@ -196,10 +199,6 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
     """Return a function that imports the HTTP API lazily, when its first client connects."""
 
     def load() -> Callable[[], web.Server]:
-        from knarr.control.kubelet.api.access import Access
-        from knarr.control.kubelet.api.configz import configuration
-        from knarr.control.kubelet.api.server import http_server
-
         access = Access(kubelet.services.client, args.node_name) if secure else None
         return lambda: http_server(kubelet, access, configuration(args))
 

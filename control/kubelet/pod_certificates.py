@@ -7,6 +7,11 @@ certificates. The volume keeps its old files until the new certificates are issu
 import asyncio
 from dataclasses import dataclass, field
 
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes
+lazy from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+lazy from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
 from knarr.control.api import meta
 from knarr.control.api.security.pem import join_certificates
 from knarr.control.client import errors
@@ -136,11 +141,6 @@ def generate_key(key_type: str) -> tuple[bytes, bytes]:
 
     Raises ConfigError.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
     curves = {"ECDSAP256": ec.SECP256R1(), "ECDSAP384": ec.SECP384R1(), "ECDSAP521": ec.SECP521R1()}
     key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
     if key_type in curves:

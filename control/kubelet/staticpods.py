@@ -17,6 +17,7 @@ from knarr.control.api.pods.staticpods import MIRROR, is_mirror
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.worker import PodWorker
 from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.control.kubelet.manifests import BadManifest, manifests, read
 
 log = logging.getLogger(__name__)
 
@@ -214,8 +215,6 @@ class StaticPods:
 
     def _read(self) -> None:
         """Read the files that have changed since the last scan."""
-        from knarr.control.kubelet.manifests import manifests  # lazy: few nodes have static pods, and it takes memory
-
         assert self._source is not None
         stamps: dict[Path, tuple[int, int, int]] = {}
         try:
@@ -235,8 +234,6 @@ class StaticPods:
 
     def _load(self, path: Path) -> None:
         """Load a manifest file. If the file is invalid, log an error and keep the previous version of the pod."""
-        from knarr.control.kubelet.manifests import BadManifest, read
-
         try:
             self._pods[path] = read(path, self._node)
         except (BadManifest, OSError) as err:

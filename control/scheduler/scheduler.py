@@ -32,9 +32,9 @@ from knarr.control.scheduler.queue import Queue
 from knarr.control.scheduler.volume_binder import VolumeBinder, VolumeBinding
 from knarr.control.scheduler.workloads import Workloads
 from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.control.scheduler.devices.binder import DeviceBinder
 
 if TYPE_CHECKING:
-    from knarr.control.scheduler.devices.binder import DeviceBinder
     from knarr.control.scheduler.devices.claims import PodClaims
 
 log = logging.getLogger(__name__)
@@ -189,8 +189,6 @@ class Scheduler:
     def devices(self) -> DeviceBinder:
         """The device allocator. It is created when the first pod with a ResourceClaim is scheduled."""
         if self._devices is None:
-            from knarr.control.scheduler.devices.binder import DeviceBinder
-
             self._devices = DeviceBinder(self.client, lambda: self._wake("DynamicResources"))
         return self._devices
 

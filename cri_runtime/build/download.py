@@ -3,6 +3,8 @@
 from email.utils import parsedate_to_datetime
 from urllib.parse import unquote, urlsplit
 
+lazy import aiohttp
+
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.request import Download
@@ -28,8 +30,6 @@ async def download(session: Session, store: ImageStore, url: str, checksum: str 
 
     The caller protects new blobs by :meth:`ImageStore.holding`. Raises BuildError, ContentMismatch, OSError.
     """
-    import aiohttp
-
     expected = _digest(checksum)
     try:
         url, login = split_login(url)

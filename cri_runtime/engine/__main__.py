@@ -6,6 +6,7 @@ import fcntl
 import gc
 import os
 import socket
+from importlib import import_module
 from pathlib import Path
 
 from knarr.cri_runtime.engine import arguments, own_socket
@@ -17,6 +18,7 @@ from knarr.storage import full_disk
 from knarr.storage.files import is_at
 lazy from knarr.cri_runtime.engine.networks.loopback import LoopbackNetworks
 lazy from knarr.cri_runtime.engine.networks.networks import Networks
+lazy from knarr.cri_runtime.engine.service import serve
 lazy from knarr.cri_runtime.pod.isolation import use_ptrace
 
 IDLE_S = 60.0
@@ -66,21 +68,20 @@ async def _serve(args: argparse.Namespace) -> None:
     if ptrace_mode.is_requested():
         use_ptrace()
         networks = LoopbackNetworks
-    from knarr.cri_runtime.engine.service import serve  # the first client can connect while this loads
-
-    gc.freeze()
-    gc.enable()
     state_dir = args.state_dir.absolute()
     tls = tls_of(state_dir) if any(listener.family != socket.AF_UNIX for listener in sockets) else None
-    await serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle, networks)
+    # This imports most of the engine. The first client can connect meanwhile.
+    service = serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle, networks)
+    gc.freeze()
+    gc.enable()
+    await service
 
 
 def main() -> None:
     """Parse the flags and serve."""
     args = parser().parse_args()
     gc.disable()  # the imports create almost no garbage, so collection stays off until they are done
-    import knarr.network.aiohttp_without_cas  # noqa: F401 - a client is waiting, and the engine is only a server
-
+    import_module("knarr.network.aiohttp_without_cas")  # a client is waiting, and the engine is only a server
     configure_logging("engine", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their volumes
     full_disk.set_data_directory(args.state_dir)

@@ -47,6 +47,7 @@ from knarr.linux.paths import Held, open_plain
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
+lazy from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 
 MACHINE = os.uname().machine
 
@@ -208,8 +209,6 @@ def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> Non
 
     Only world-writable directories are filled, so that changing their owner grants no new access.
     """
-    from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume  # few pods need it
-
     targets = config.annotations[FILL_VOLUMES].split("\n")
     with ExitStack() as stack:
         sources = {}

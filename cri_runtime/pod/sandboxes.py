@@ -32,6 +32,7 @@ from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import umount2
 from knarr.protos.cri import runtime_pb2 as cri
+lazy from knarr.containers.port_users import find_user
 
 log = logging.getLogger(__name__)
 
@@ -189,8 +190,6 @@ class Sandboxes:
         try:
             network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)
         except HostPortTaken as err:
-            from knarr.containers.port_users import find_user
-
             if err.endpoint and (user := await asyncio.to_thread(find_user, *err.endpoint)) and not user.pid:
                 raise HostPortTaken(f"{err} ({user.name}): choose another port, or {user.remedy}") from err
             raise

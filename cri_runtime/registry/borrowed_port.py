@@ -21,6 +21,7 @@ from knarr.linux import conntrack
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import is_free
 from knarr.linux.socket_owner import BYPASS_ADDRESS, original_destination
+lazy from knarr.cri_runtime.network.relay import Hop, Side, relay_connection
 
 LOCALHOST = "127.0.0.1"
 
@@ -69,8 +70,6 @@ class BorrowedPort:
         return True
 
     async def _relay(self, client: socket.socket) -> None:
-        from knarr.cri_runtime.network.relay import Hop, Side, relay_connection  # its package is large
-
         async def connect() -> socket.socket:
             hop = Hop(Side(), self._endpoint, BYPASS_ADDRESS)
             with ExitStack() as on_error:

@@ -10,7 +10,8 @@ from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import grpc
 
 from knarr.concurrency.tasks import gather
 from knarr.control.api.cluster import apiservers
@@ -30,9 +31,10 @@ from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
-
-if TYPE_CHECKING:
-    from knarr.protos.k8s.core_v1_pb2 import Node
+lazy from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Node
+lazy from knarr.protos.knarr.node_pb2 import MovedRequest
+lazy from knarr.protos.knarr.node_pb2_grpc import NodeStub
+lazy from knarr.rpc.serving import open_channel
 
 TIMEOUT_S = 10.0
 """How long a node may take to respond."""
@@ -78,8 +80,6 @@ async def _stop(running: Iterable[processes.Process]) -> None:
 
 def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
     """Check a joined host's Node before it starts. Raises LocalClusterError if another host has taken the Node over."""
-    from knarr.protos.k8s.core_v1_pb2 import Node
-
     settings = cluster.settings
 
     async def own_node() -> Node:
@@ -122,12 +122,6 @@ async def notify_nodes(cluster: LocalCluster) -> list[str]:
 
     Returns the names of the nodes that did not respond. Raises ApiError.
     """
-    import grpc
-
-    from knarr.protos.knarr.node_pb2 import MovedRequest
-    from knarr.protos.knarr.node_pb2_grpc import NodeStub
-    from knarr.rpc.serving import open_channel
-
     settings = cluster.settings
     request = MovedRequest(
         before=[settings.at(host, "apiserver") for host in settings.moved_from.split(",")],
@@ -165,8 +159,6 @@ def lan_range_error(cluster: LocalCluster) -> str:
 
 async def publish_lan_range(cluster: LocalCluster) -> None:
     """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
-    from knarr.protos.k8s.core_v1_pb2 import ConfigMap
-
     async with client_of(cluster) as client:
         with suppress(NotFound):  # the cluster has no other hosts
             patch = {"data": {apiservers.LAN: cluster.settings.lan}}

@@ -47,6 +47,10 @@ from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.state.staging import check_free, staged
 from knarr.ctl.local.upstream.binaries import check_directory
 from knarr.storage.files import make_directory
+lazy from knarr.ctl.local.external_etcd.connection import health
+lazy from knarr.ctl.local.external_etcd.transfer import read_objects
+lazy from knarr.raftstore.errors import StorageError
+lazy from knarr.raftstore.snapshot import salvage, write
 
 BACKUPS_MAX = 10
 
@@ -214,8 +218,6 @@ def _check_cluster(cluster: LocalCluster) -> None:
         except CtlError as err:
             raise LocalClusterError(f"the cluster would not start again, so run 'ctl down' first: {err}") from err
     if settings.store:
-        from knarr.ctl.local.external_etcd.connection import health
-
         is_usable, detail = asyncio.run(health(cluster))
         if not is_usable:
             raise LocalClusterError(detail)
@@ -255,9 +257,6 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
 
 def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
     """Write a snapshot of a store that is not running. Raises LocalClusterError, OSError."""
-    from knarr.raftstore.errors import StorageError
-    from knarr.raftstore.snapshot import salvage
-
     (scratch / "database").mkdir()
     try:
         salvage(data_dir, file, scratch / "database")
@@ -267,9 +266,6 @@ def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
 
 def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
     """Export the cluster's objects from an external etcd to a snapshot file. Raises LocalClusterError, OSError."""
-    from knarr.ctl.local.external_etcd.transfer import read_objects
-    from knarr.raftstore.snapshot import write
-
     (scratch / "database").mkdir()
     write(file, scratch / "database", asyncio.run(read_objects(cluster)))
 

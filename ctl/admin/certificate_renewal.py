@@ -17,6 +17,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.kubeadm_files import write_kubeadm_files
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
+lazy from knarr.control.client import errors
+lazy from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 
 def renew_certificates(layout: Layout) -> None:
@@ -42,8 +44,6 @@ def renew_certificates(layout: Layout) -> None:
 
 def renew_logins(cluster: LocalCluster) -> list[str]:
     """Renew the users' certificates, and update the copies in kubeconfigs. Returns a message for each failure."""
-    from knarr.control.client import errors
-
     revoked = cache(lambda: asyncio.run(_read_revocations(cluster)))
     problems = []
     try:
@@ -56,9 +56,6 @@ def renew_logins(cluster: LocalCluster) -> list[str]:
 
 
 async def _read_revocations(cluster: LocalCluster) -> Mapping[str, int]:
-    from knarr.control.client import errors
-    from knarr.protos.k8s.core_v1_pb2 import ConfigMap
-
     async with client_of(cluster) as client:
         try:
             config_map = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)

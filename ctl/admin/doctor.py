@@ -6,6 +6,14 @@ from typing import TYPE_CHECKING
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.local.doctor import report
+lazy from knarr.ctl.local.doctor.cgroups import session
+lazy from knarr.ctl.local.doctor.checks import AT_STARTUP, OF_NAMESPACES, REPORTED, examine, is_obstacle
+lazy from knarr.ctl.local.doctor.facts import Facts
+lazy from knarr.ctl.local.doctor.finding import Check, Level, run_checks
+lazy from knarr.ctl.local.host.rootless.apparmor import profile_text
+lazy from knarr.ctl.local.host.rootless.isolation import alternative
+lazy from knarr.ctl.local.state.errors import LocalClusterError
 
 if TYPE_CHECKING:
     from knarr.ctl.local.state.cluster import LocalCluster
@@ -29,13 +37,8 @@ def doctor(
     checks the requirements of a rootless cluster.
     """
     if apparmor_profile:
-        from knarr.ctl.local.host.rootless.apparmor import profile_text
-
         cli.echo(profile_text(), nl=False)
         return
-    from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import REPORTED, examine
-
     results = examine(REPORTED, context.layout)
     if output_format == "json":
         cli.echo(report.as_json(results))
@@ -53,11 +56,6 @@ def check_host(cluster: LocalCluster, starts_node: bool) -> None:
     Raises LocalClusterError if the node is to be started, and could not run containers. A node that is already running,
     or whose pods use an external runtime, only gets warnings.
     """
-    from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import AT_STARTUP, OF_NAMESPACES, examine, is_obstacle
-    from knarr.ctl.local.host.rootless.isolation import alternative
-    from knarr.ctl.local.state.errors import LocalClusterError
-
     skipped = OF_NAMESPACES if cluster.settings.uses_ptrace else ()
     results = examine([check for check in AT_STARTUP if check.name not in skipped], cluster.layout, cluster.settings)
     obstacles = list(filter(is_obstacle, results))
@@ -70,10 +68,6 @@ def check_host(cluster: LocalCluster, starts_node: bool) -> None:
 
 def note_logout(cluster: LocalCluster) -> None:
     """Print a note with the remedy if the cluster will stop when its user logs out."""
-    from knarr.ctl.local.doctor.cgroups import session
-    from knarr.ctl.local.doctor.facts import Facts
-    from knarr.ctl.local.doctor.finding import Check, Level, run_checks
-
     for _, finding in run_checks([Check("", session)], Facts(cluster.layout, cluster.settings)):
         if finding.level is Level.NOTE and not finding.is_skipped:
             cli.echo(f"note: {finding.text}. To keep it running: {finding.remedy}", err=True)

@@ -15,6 +15,9 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.directory import docker_problem, kubectl_problem
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
+lazy from knarr.ctl.admin.kind.scripts import LINK_TARGETS, write_scripts
+lazy from knarr.ctl.lib.errors import CtlError, Failure
+lazy from knarr.ctl.local.host.runtime import ensure_runtime
 
 DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
 """The environment variables that would make Docker clients expect TLS or use another daemon."""
@@ -80,8 +83,6 @@ def _is_runtime_stopped(layout: Layout) -> bool:
 
 
 def _print_kind_variables() -> None:
-    from knarr.ctl.admin.kind.scripts import LINK_TARGETS, write_scripts
-
     directory = write_scripts()
     cli.echo(f'export PATH={shlex.quote(str(directory))}:"$PATH"')
     # KIND is not exported, because many Makefiles install their own kind at $(KIND). The second half is for fish.
@@ -92,9 +93,6 @@ def _print_kind_variables() -> None:
 
 def _start_engine(layout: Layout) -> None:
     """Start the Docker engine, or print a warning if that fails. Scripts that use kind often run docker too."""
-    from knarr.ctl.lib.errors import CtlError, Failure
-    from knarr.ctl.local.host.runtime import ensure_runtime
-
     try:
         ensure_runtime(layout)
     except Failure:  # another process has printed the cause

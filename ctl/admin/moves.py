@@ -11,6 +11,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.nodes import nodes
 from knarr.raftstore.errors import EtcdError
+lazy from knarr.control.api.codec import DecodeError
+lazy from knarr.ctl.local.backup.volumes import relocate_volumes
 
 
 def adopt_contexts(layout: Layout) -> None:
@@ -25,9 +27,6 @@ async def update_volume_paths(cluster: LocalCluster, report: Reporter) -> None:
     """Update the PersistentVolumes' paths after the state directory has moved. Kubelets find the data regardless."""
     if not any(any(node.files(cluster.layout).kubelet.glob("claims/*")) for node in nodes(cluster.settings)):
         return
-    from knarr.control.api.codec import DecodeError
-    from knarr.ctl.local.backup.volumes import relocate_volumes
-
     try:
         for path, before in (await relocate_volumes(cluster)).items():
             report(f"volume {path.name} is now in {path.parent}, instead of {Path(before).parent}")

@@ -17,6 +17,11 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.backup.scratch import NEW, content_of, partial_directory, recover, scratch_for
 from knarr.storage import full_disk
 from knarr.storage.files import sync_directory
+lazy from knarr.raftstore.client import Client, errors
+lazy from knarr.raftstore.config import Config, split_urls
+lazy from knarr.raftstore.errors import StorageError
+lazy from knarr.raftstore.snapshot import restore as restore_snapshot
+lazy from knarr.raftstore.snapshot import status as read_status
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -50,8 +55,6 @@ def partial_file(file: Path, name: Path) -> Iterator[Path]:
 
 async def save_to(endpoints: Sequence[str], tls: TLS | None, file: Path) -> int:
     """Write a snapshot of the running store, and return its size. Raises CtlError, OSError."""
-    from knarr.raftstore.client import Client, errors
-
     try:
         async with Client(endpoints, tls=tls) as client:
             with file.open("wb") as target:
@@ -69,9 +72,6 @@ async def save_to(endpoints: Sequence[str], tls: TLS | None, file: Path) -> int:
 @cli.command()
 def status(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Check FILE and show what is in it."""
-    from knarr.raftstore.errors import StorageError
-    from knarr.raftstore.snapshot import status as read_status
-
     try:
         with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
             summary = read_status(file, Path(scratch))
@@ -117,10 +117,6 @@ def restore(
     ),
 ) -> None:
     """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""
-    from knarr.raftstore.config import Config, split_urls
-    from knarr.raftstore.errors import StorageError
-    from knarr.raftstore.snapshot import restore as restore_snapshot
-
     peer_urls = split_urls(initial_advertise_peer_urls)
     config = Config(
         data_dir=data_dir,

@@ -38,6 +38,13 @@ from knarr.ctl.local.state.nodes import nodes as local_nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux import procfs
+lazy from knarr.control.client import Client, errors
+lazy from knarr.ctl.local.external_etcd.connection import health as etcd_health
+lazy from knarr.ctl.local.host import external_runtime
+lazy from knarr.ctl.local.membership.members import connect
+lazy from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.raftstore.client import Client as StoreClient
+lazy from knarr.raftstore.errors import EtcdError
 
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
 
@@ -142,22 +149,16 @@ async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any]
 
     ``working`` lists the servers to try. If it is empty, the cluster's default client is used.
     """
-    from knarr.control.client import Client, errors
-    from knarr.protos.k8s import core_v1_pb2 as core
-
     clients = [partial(Client, server, cluster.layout.admin_tls()) for server in working]
-    for connect in clients or [partial(client_of, cluster)]:
+    for create_client in clients or [partial(client_of, cluster)]:
         with suppress(errors.ApiError, OSError):
-            async with connect(timeout_s=TIMEOUT_S) as client:
+            async with create_client(timeout_s=TIMEOUT_S) as client:
                 return (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
     return None
 
 
 async def _names(cluster: LocalCluster) -> dict[str, str]:
     """Map host addresses to store member names. The result is empty unless this host runs a member."""
-    from knarr.ctl.local.membership.members import connect
-    from knarr.raftstore.errors import EtcdError
-
     if not cluster.settings.members:
         return {}
     try:
@@ -171,12 +172,10 @@ async def _names(cluster: LocalCluster) -> dict[str, str]:
 
 async def _member(layout: Layout, server: str) -> overview.Member | None:
     """Return the status of the store member on an API server's host, or None if the server does not respond."""
-    from knarr.raftstore.client import Client, errors
-
     try:
-        async with Client([f"https://{server}"], layout.admin_tls(), TIMEOUT_S) as store:
+        async with StoreClient([f"https://{server}"], layout.admin_tls(), TIMEOUT_S) as store:
             status = await store.status()
-    except errors.EtcdError, OSError:
+    except EtcdError, OSError:
         return None
     return overview.Member(
         status.header.member_id,
@@ -223,16 +222,12 @@ async def _row(layout: Layout, component: Component, history: Mapping[str, Any])
 
 
 def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
-    from knarr.ctl.local.host.external_runtime import health
-
-    is_healthy, detail = health(settings.runtime)
+    is_healthy, detail = external_runtime.health(settings.runtime)
     return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", detail)
 
 
 async def _etcd_row(cluster: LocalCluster) -> tuple[str, ...]:
-    from knarr.ctl.local.external_etcd.connection import health
-
-    is_healthy, detail = await health(cluster)
+    is_healthy, detail = await etcd_health(cluster)
     return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", cluster.settings.store, "-", detail)
 
 

@@ -3,16 +3,14 @@
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.admin.snapshot import snapshot
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
-
-if TYPE_CHECKING:
-    from knarr.raftstore.client import Client
+lazy from knarr.raftstore.client import Client, errors, prefix_end
 
 Work = Callable[[Any], Awaitable[None]]
 
@@ -22,8 +20,6 @@ TIMEOUT_S = 5.0
 
 def _run(context: Context, work: Work) -> None:
     async def with_client() -> None:
-        from knarr.raftstore.client import Client, errors
-
         endpoints, tls = context.store()
         client = Client(endpoints, tls=tls, timeout_s=TIMEOUT_S)
         try:
@@ -49,8 +45,6 @@ def _unreachable(endpoints: list[str], err: Exception) -> str:
 
 
 def _end_of(key: bytes, prefix: bool) -> bytes:
-    from knarr.raftstore.client import prefix_end
-
     return prefix_end(key) if prefix else b""
 
 

@@ -19,6 +19,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.ctl.local.membership import join_bundle, members
 
 DAY_S = 86400.0
 SIGNATURE_TIMEOUT_S = 30.0
@@ -84,8 +85,6 @@ async def _is_signed(client: Client, token: jointokens.Token) -> bool:
 
 
 def _api_servers(context: Context, settings: Settings) -> str:
-    from knarr.ctl.local.membership import members  # here: it takes longer to load than most of these commands run
-
     return ",".join(members.api_servers(members.list_known(LocalCluster(context.layout, settings))))
 
 
@@ -96,8 +95,6 @@ async def _send_keys(
 
     This also makes the local store accept connections from peers.
     """
-    from knarr.ctl.local.membership import join_bundle, members
-
     layout = context.layout
     settings = members.enable_peers(LocalCluster(layout, settings), lambda line: cli.echo(line, err=True))
     names = members.format_members(members.list_known(LocalCluster(layout, settings))).split(",")

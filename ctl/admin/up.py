@@ -77,6 +77,8 @@ from knarr.linux.port_holder import is_free
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.raftstore.errors import EtcdError
 from knarr.storage.files import replace_file
+lazy from knarr.control.client import errors
+lazy from knarr.ctl.local.upstream import bootstrap
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
@@ -434,14 +436,10 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
         if settings.borrowed_port and not settings.is_routed:
             await asyncio.to_thread(_wait_for_borrowed_port, cluster)
         if settings.control_plane.is_upstream_here:
-            from knarr.ctl.local.upstream import bootstrap
-
             await bootstrap.finish(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:
         if settings.control_plane.is_upstream_here:
-            from knarr.ctl.local.upstream import bootstrap
-
             await bootstrap.install(cluster, report)
         is_new = settings.has_members and await members.reconcile_own_member(cluster, report)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
@@ -482,8 +480,6 @@ def _wait_for_borrowed_port(cluster: LocalCluster) -> None:
 
 
 async def _publish_registry(client: Client, cluster: LocalCluster, report: Reporter) -> None:
-    from knarr.control.client import errors
-
     try:
         await registry_hosting.publish(client, cluster.settings)
     except errors.ApiError as err:  # an admission webhook may deny it, or not be running yet

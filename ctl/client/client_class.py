@@ -1,13 +1,10 @@
 """Loads the API client, the only part of the test kit that needs knarr's dependencies in the test's process."""
 
 import sys
-from typing import TYPE_CHECKING
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.installation import installed
-
-if TYPE_CHECKING:
-    from knarr.control.client import Client
+lazy from knarr.control.client import Client
 
 
 def client_class() -> type[Client]:
@@ -17,6 +14,4 @@ def client_class() -> type[Client]:
             "client() needs knarr's versions of protobuf and grpcio, and knarr is installed in another environment: "
             "use get(), ctl(), or a Kubernetes client with the kubeconfig"
         )
-    from knarr.control.client import Client
-
     return Client

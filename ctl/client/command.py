@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
+lazy import asyncio
 
 from knarr.control.api import errors
 from knarr.control.commands.listing import page_size
@@ -22,6 +23,9 @@ from knarr.ctl.lib.parsing.flags import (
     warn_ignored,
 )
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.ctl.client.advice import for_engine
+lazy from knarr.ctl.client.docker import engine, hints
+lazy from knarr.ctl.client.objects.manifests import Kustomization
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
@@ -85,9 +89,6 @@ def _container_hint(context: Context, verb: str, values: dict[str, Any]) -> Iter
         words = [values[key] for key in ("pod_name", "source", "target") if key in values] + [*values.get("words", ())]
         if not isinstance(err, errors.ApiError | NoCluster) and not "".join(words).startswith("container/"):
             raise
-        from knarr.ctl.client.advice import for_engine
-        from knarr.ctl.client.docker import engine, hints
-
         flags = [flag for key, flag in (("follow", "-f"), ("stdin", "-i"), ("tty", "-t")) if values.get(key)]
         command = ""
         with suppress(CtlError, OSError):
@@ -102,8 +103,6 @@ def _container_hint(context: Context, verb: str, values: dict[str, Any]) -> Iter
 
 def run_in_loop[T](context: Context, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run ``work`` on an event loop, with a client that supports concurrent calls, and return its result."""
-    import asyncio
-
     return asyncio.run(_with_client(context, False, work))
 
 
@@ -136,6 +135,4 @@ def resolve_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
         return files
     if files:
         raise CtlError("only one of -f or -k can be specified")
-    from knarr.ctl.client.objects.manifests import Kustomization
-
     return (Kustomization(kustomization),)

@@ -5,15 +5,22 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+lazy import shlex
+lazy from functools import partial
 
 from knarr.ctl.lib.defaults import may_have_moved
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.layout import Layout
 from knarr.storage.user_files import is_pipe
+lazy from knarr.control.client.config import HttpApiRequired, Target, target_in
+lazy from knarr.control.client.http.login import Login
+lazy from knarr.control.client.kubeconfig import entries
+lazy from knarr.ctl.client.config_source import UnusableContext, local_addresses, source_of, warn_about_source
+lazy from knarr.ctl.client.kubeconfig import change_merged
+lazy from knarr.ctl.local.state.location import stopped_after_move
 
 if TYPE_CHECKING:
-    from knarr.control.client.config import Target
     from knarr.ctl.client.config_source import Source
     from knarr.ctl.client.global_flags import GlobalFlags
 
@@ -28,11 +35,8 @@ class MovedCluster(NoCluster):
 
 def check_not_moved(layout: Layout) -> None:
     """Raise MovedCluster if the state directory is a copy, and a command could reach the original cluster instead."""
-    if os.access(layout.settings, os.F_OK):
-        from knarr.ctl.local.state.location import stopped_after_move
-
-        if message := stopped_after_move(layout):
-            raise MovedCluster(message)
+    if os.access(layout.settings, os.F_OK) and (message := stopped_after_move(layout)):
+        raise MovedCluster(message)
 
 
 def render_config(
@@ -67,9 +71,6 @@ def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
 
 def target_of(context: GlobalFlags) -> Target:
     """Return the server, credentials and namespace that the flags and the config select. Raises NoCluster."""
-    from knarr.control.client.config import Target
-    from knarr.ctl.client.config_source import UnusableContext
-
     path = context.config or context.layout.config
     try:
         target = configured_target(context)
@@ -102,9 +103,6 @@ def target_of(context: GlobalFlags) -> Target:
 
 def _through_proxy(context: GlobalFlags, target: Target, proxy: str) -> Target:
     """Return a target for the cluster's HTTP API, because gRPC connections cannot use a proxy. Raises NoCluster."""
-    from knarr.control.client.http.login import Login
-    from knarr.ctl.client.config_source import local_addresses
-
     if target.login is not None:
         return target._replace(login=replace(target.login, proxy=proxy))
     url = context.server or target.http
@@ -124,9 +122,6 @@ def configured_target(context: GlobalFlags) -> Target:
 
 
 def _resolve_target(context: GlobalFlags) -> Target:
-    from knarr.control.client.config import HttpApiRequired, target_in
-    from knarr.ctl.client.config_source import local_addresses, source_of, warn_about_source
-
     source = source_of(context)
     warn_about_source(context)
     try:
@@ -143,17 +138,12 @@ def _resolve_target(context: GlobalFlags) -> Target:
         check_not_moved(owner)
     # A renewal invalidates the old refresh token, so it is attempted only if the new one can be saved.
     if target.login is not None and target.login.provider is not None and not any(map(is_pipe, source.files)):
-        from functools import partial
-
         target.login.provider.save = partial(_save_tokens, source)
     return target
 
 
 def _save_tokens(source: Source, tokens: Mapping[str, str]) -> None:
     """Store renewed OpenID Connect tokens in the file that defines the context's user, as kubectl does."""
-    from knarr.control.client.kubeconfig import entries
-    from knarr.ctl.client.kubeconfig import change_merged
-
     name = str(entries(source.config, "contexts")[source.name]["user"])
 
     def edit(config: dict[str, Any]) -> None:
@@ -167,7 +157,5 @@ def _save_tokens(source: Source, tokens: Mapping[str, str]) -> None:
 def _missing_config_message(context: GlobalFlags, path: Path) -> str:
     if context.config is not None:
         return f"the config file {path} does not exist"
-    import shlex
-
     flag = "" if context.layout.is_default else f" --state-dir {shlex.quote(str(context.state_dir))}"
     return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or specify one with --config"

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
+lazy import shlex
 
 from knarr.control.client.config import read_config, target_in
 from knarr.control.client.kubeconfig import entries, mark_of, merge, pem_file
@@ -21,6 +22,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.formats import text
 from knarr.storage.user_files import is_pipe, read_file
+lazy from knarr.ctl.lib.console.text_files import warn_about
 
 if TYPE_CHECKING:
     from knarr.ctl.client.global_flags import GlobalFlags
@@ -129,8 +131,6 @@ def _select_from_variable(context: GlobalFlags, has_pipe: bool) -> Source:
     if source.has_context:
         if context.context_name or _is_from_ctl_up(source) or _is_local_cluster(context, source):
             return source
-        import shlex
-
         error: CtlError = _external_cluster_error(source)
         reason = f"'ctl up' did not create the cluster of its context {source.name}"
         remedy = f"choose with --context {source.name} or --state-dir {shlex.quote(str(context.layout.state_dir))}"
@@ -240,8 +240,6 @@ def _is_local_cluster(context: GlobalFlags, source: Source) -> bool:
 
 def other_state_dir(context: GlobalFlags) -> str:
     """Return a note if the command uses the default state directory but the current context uses another, or ""."""
-    import shlex
-
     if context.state_dir is not None:
         return ""
     try:
@@ -264,8 +262,6 @@ def _source(path: Path, name: str) -> Source:
 
 def _read_config(path: Path) -> dict[str, Any]:
     def warn(message: str) -> None:
-        from knarr.ctl.lib.console.text_files import warn_about
-
         warn_about(path)(message)
 
     return read_config(path, warn)

@@ -1,19 +1,31 @@
 """Resolves the global flags: which server, namespace, runtime and store a command uses."""
 
 import os
+lazy import _socket
 
 from knarr.ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
 from knarr.ctl.client.global_flags import GlobalFlags
 from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR, TEST_ENGINE_VARIABLE
+lazy from knarr.containers.engine_ping import ping
+lazy from knarr.containers.image_replication import replica_endpoints
+lazy from knarr.control.client import Client
+lazy from knarr.control.client.http.login import Login
+lazy from knarr.ctl.client.config import check_not_moved, target_of
+lazy from knarr.ctl.client.config_source import local_addresses, other_state_dir
+lazy from knarr.ctl.client.field_managers import manager_of
+lazy from knarr.ctl.lib.errors import Failure
+lazy from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.parsing.durations import parse_duration
+lazy from knarr.ctl.local.host.clients import store_access
+lazy from knarr.ctl.local.host.runtime import ensure_runtime
+lazy from knarr.ctl.local.state.cluster import LocalCluster
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
-    from knarr.control.client import Client
     from knarr.control.client.config import Target
-    from knarr.control.client.http.login import Login
     from knarr.rpc.serving import TLS
 
 RUNTIME_SOCKET = f"{RUN_DIR}/cri.sock"
@@ -39,8 +51,6 @@ class Context(GlobalFlags):
 
         Raises NoCluster if there is neither a config nor ``--server``, or the config lacks the context.
         """
-        from knarr.ctl.client.config import target_of
-
         return target_of(self)
 
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
@@ -51,14 +61,9 @@ class Context(GlobalFlags):
             server: the only API server to connect to, if not empty.
             timeout_s: the request timeout, unless ``--request-timeout`` is given.
         """
-        from knarr.control.client import Client
-        from knarr.ctl.client.field_managers import manager_of
-
         target = self.target()
         options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
         if self.request_timeout is not None:
-            from knarr.ctl.lib.parsing.durations import parse_duration
-
             options["timeout_s"] = max(parse_duration(self.request_timeout), 0) or None
         client = Client(
             [server] if server else [target.server, *self._fallback_servers(target)],
@@ -82,9 +87,6 @@ class Context(GlobalFlags):
 
     def http_login(self) -> Login | None:
         """Return the HTTP API's URL and credentials for a cluster that is accessed over gRPC, or None if unknown."""
-        from knarr.control.client.http.login import Login
-        from knarr.ctl.client.config_source import local_addresses
-
         target = self.target()
         url = target.http
         if not url:
@@ -172,8 +174,6 @@ class Context(GlobalFlags):
         if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
         if self.state_dir and os.environ.get(TEST_ENGINE_VARIABLE) == os.fspath(self.state_dir):
-            from knarr.containers.engine_ping import ping
-
             # This waits until the test run's keeper process has started the runtime and added the user's images.
             ping(os.fspath(self.state_dir.with_name("docker.sock")))
             if is_listening(path):
@@ -182,14 +182,9 @@ class Context(GlobalFlags):
         is_elsewhere = self.note_other_state_dir()
         is_used = self.layout.settings.exists()
         if is_listing and (is_elsewhere or not is_used):
-            from knarr.ctl.lib.errors import Failure
-            from knarr.ctl.lib.parsing import cli
-
             state = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
             cli.echo(f"The node runtime of {self.layout.state_dir} {state}.", err=True)
             raise Failure(int(is_used))
-        from knarr.ctl.local.host.runtime import ensure_runtime
-
         return ensure_runtime(self.layout)
 
     @property
@@ -204,9 +199,6 @@ class Context(GlobalFlags):
 
     def note_other_state_dir(self) -> bool:
         """Print a note and return True if the current context belongs to a cluster in another state directory."""
-        from knarr.ctl.client.config_source import other_state_dir
-        from knarr.ctl.lib.parsing import cli
-
         if note := other_state_dir(self):
             cli.echo(note, err=True)
         return bool(note)
@@ -216,8 +208,6 @@ class Context(GlobalFlags):
 
         The list is empty if a flag or variable selects a different runtime.
         """
-        from knarr.containers.image_replication import replica_endpoints
-
         is_own = self._explicit_runtime in ("", f"unix://{self._run}/cri.sock")  # 'ctl env' sets the latter
         return replica_endpoints(self.state_dir or DEFAULT_STATE_DIR, self._run) if is_own else []
 
@@ -227,10 +217,6 @@ class Context(GlobalFlags):
         if urls and not any(url.startswith("https://") for url in urls):
             return urls, None
         if not urls or self.layout.settings.exists():
-            from knarr.ctl.client.config import check_not_moved
-            from knarr.ctl.local.host.clients import store_access
-            from knarr.ctl.local.state.cluster import LocalCluster
-
             if not urls:
                 check_not_moved(self.layout)
             local_urls, tls = store_access(LocalCluster.load(self.layout))
@@ -246,8 +232,6 @@ class _Warnings:
         self._warned: set[str] = set()
 
     def warn_once(self, text: str) -> None:
-        from knarr.ctl.lib.parsing import cli
-
         if text not in self._warned:
             self._warned.add(text)
             cli.echo(f"Warning: {text}", err=True)
@@ -261,8 +245,6 @@ def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
 
 def is_listening(path: str) -> bool:
     """Return whether a process accepts connections on the Unix socket ``path``."""
-    import _socket  # loads faster than socket
-
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         connection.connect(path)

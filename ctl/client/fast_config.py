@@ -1,10 +1,12 @@
 """Fast path for reading the config that ``ctl up`` wrote, without importing the kubeconfig library."""
 
 import os
+lazy from _json import make_scanner
 
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT
 from knarr.ctl.lib.defaults import may_have_moved
 from knarr.storage.user_files import read_file
+lazy from knarr.ctl.client.context import DEFAULT_STATE_DIR
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -39,8 +41,6 @@ def access_of(context: Context) -> Access | None:
     state_dir = flags.get("state_dir")
     if state_dir == "":
         return None
-    from knarr.ctl.client.context import DEFAULT_STATE_DIR
-
     if context.heeds_kubeconfig_variable() and not _has_default_kubeconfig(
         f"{state_dir or DEFAULT_STATE_DIR}/kubeconfig"
     ):
@@ -68,8 +68,6 @@ def _has_default_kubeconfig(path: str) -> bool:
 
 def has_more_servers(context: Context) -> bool:
     """Return whether the state directory lists the API servers of a multi-host cluster."""
-    from knarr.ctl.client.context import DEFAULT_STATE_DIR
-
     try:
         with open(f"{vars(context).get('state_dir') or DEFAULT_STATE_DIR}/apiservers") as file:  # noqa: PTH123
             return bool(file.read().strip())
@@ -114,8 +112,6 @@ def _parse(text: str) -> Any:
 
     Raises ValueError or StopIteration for anything else, such as YAML.
     """
-    from _json import make_scanner
-
     scan: Any = make_scanner(_ScannerOptions())  # type: ignore[arg-type]
     try:
         value, end = scan(text, 0)

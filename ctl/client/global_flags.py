@@ -1,16 +1,15 @@
 """Holds the values of ctl's global flags as the user gave them."""
 
 import os
+lazy from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from pathlib import Path
     from typing import Any
-
-    from knarr.ctl.local.state.layout import Layout
 
 
 KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
@@ -29,8 +28,6 @@ class PathFlag:
         value: Path | str | None = vars(flags).get(self._name)
         if not isinstance(value, str):
             return value
-        from pathlib import Path
-
         if value and self._name == "state_dir":  # the components run in another working directory
             return Path(value).absolute()
         return Path(value) if value or self._name != "config" else None  # as in kubectl, an empty one is not set
@@ -103,6 +100,4 @@ class GlobalFlags:
     @property
     def layout(self) -> Layout:
         """Paths of the state directory."""
-        from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
-
         return Layout(self.state_dir or DEFAULT_STATE_DIR)

@@ -5,13 +5,12 @@ from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.control.client.kubeconfig import entries, mark_of
+lazy from knarr.ctl.client.config_source import source_of
 
 
 def local_state_dir(context: Context) -> Path | None:
     """The state directory of the selected cluster, if it is on this host."""
-    from knarr.control.client.kubeconfig import entries, mark_of
-    from knarr.ctl.client.config_source import source_of
-
     if context.is_own_cluster():
         return context.layout.state_dir
     try:

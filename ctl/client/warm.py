@@ -8,14 +8,15 @@ connection without accepting, the client runs the command itself.
 import marshal
 import os
 import sys
+lazy import _socket
 
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.linux.constants import SO_PEERCRED
+lazy from knarr.linux.compat import spawn_session
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    import _socket
     from collections.abc import Container, Mapping, Sequence
 
 # fmt: off
@@ -101,8 +102,6 @@ def run(directory: str, words: Sequence[str]) -> int | None:
     If the background process is not running, it is started for later commands. Raises CtlError if the command's process
     is killed.
     """
-    import _socket  # loads faster than socket
-
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         return _wait(connection) if _hand_over(connection, directory, words) else None
@@ -112,8 +111,6 @@ def run(directory: str, words: Sequence[str]) -> int | None:
 
 def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str]) -> bool:
     """Send the command to the preloaded background process, and return whether it was accepted."""
-    import _socket
-
     request: Request = (installation(), [*words], dict(os.environb))
     try:
         connection.connect(f"{directory}/{SOCKET}")
@@ -147,8 +144,6 @@ def _session_leader() -> int:
 
 
 def _start(directory: str) -> None:
-    from knarr.linux.compat import spawn_session
-
     variables = {os.fsdecode(name): os.fsdecode(value) for name, value in start_variables(os.environb).items()}
     null = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
     argv = [sys.executable, "-P", "-m", "knarr.ctl.warm", os.path.abspath(directory)]  # noqa: PTH100

@@ -2,6 +2,7 @@
 
 from knarr.ctl.completion.cursor import Cursor, load
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.completion import values
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,8 +15,6 @@ if TYPE_CHECKING:
 
 def find_candidates(cursor: Cursor, sections: Sections) -> Iterator[Candidate]:
     """Yield the completion candidates at ``cursor``, each with its description."""
-    from knarr.ctl.completion import values
-
     summaries = {name: text for section in sections.values() for name, (_, text) in section.items()}
     if cursor.option is None and cursor.word.startswith("-") and not cursor.only_arguments:
         yield from flags(cursor)

@@ -3,6 +3,8 @@
 This module is pure (it does no I/O).
 """
 
+lazy import shlex
+
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.cli import Command, Group, Parameter
@@ -53,8 +55,6 @@ class Cursor:
 
 def split(text: str) -> list[str]:
     """Split a line into words like a shell. The last word is the one at the cursor, and may be empty."""
-    import shlex
-
     for end in ("", "'", '"'):  # the cursor may be inside quotes
         try:
             words = shlex.split(f"{text}\0{end}", comments=False)

@@ -3,15 +3,27 @@
 Only running servers are queried, with a short timeout: pressing TAB must not block or start anything.
 """
 
+import io
 import os
+lazy from contextlib import redirect_stdout
+lazy from pathlib import Path
 
-from knarr.ctl.lib.parsing.cli import PATH, Choice
+from knarr.ctl.lib.parsing.cli import PATH, Choice, Group
+lazy from knarr.control.api.kinds import KINDS
+lazy from knarr.control.client import Client
+lazy from knarr.control.client.kubeconfig import entries
+lazy from knarr.ctl.client.config_source import UnusableContext, source_of
+lazy from knarr.ctl.client.context import Context
+lazy from knarr.ctl.client.objects.discovery import KindDiscovery
+lazy from knarr.ctl.client.objects.pods import container_names
+lazy from knarr.ctl.client.objects.resources import resolve_kind
+lazy from knarr.ctl.lib.parsing.parser import read
+lazy from knarr.rpc.blocking_client import run_blocking
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from knarr.ctl.client.context import Context
     from knarr.ctl.completion.cursor import Candidate, Cursor
 
     Source = Callable[[Cursor], Iterable[Candidate]]
@@ -70,10 +82,6 @@ def _complete_type(parameter: object) -> Iterable[Candidate]:
 
 def context_of(cursor: Cursor) -> Context:
     """Build a command context from the global options typed so far."""
-    from pathlib import Path
-
-    from knarr.ctl.client.context import Context
-
     options = {name: texts[-1] for name, texts in cursor.given.items()}
     state_dir = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR")
     config = options.get("config")
@@ -89,11 +97,6 @@ def context_of(cursor: Cursor) -> Context:
 
 def _objects(cursor: Cursor, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
-    from knarr.control.client import Client
-    from knarr.ctl.client.objects.discovery import KindDiscovery
-    from knarr.ctl.client.objects.resources import resolve_kind
-    from knarr.rpc.blocking_client import run_blocking
-
     context = context_of(cursor)
     target = context.target()
 
@@ -119,8 +122,6 @@ def object_names(kind: str) -> Source:
 
 
 def _kinds(cursor: Cursor, allowed: str = "") -> Iterator[Candidate]:
-    from knarr.control.api.kinds import KINDS
-
     before, comma, word = cursor.word.rpartition(",")
     plurals = allowed.split()
     kinds = [kind for kind in KINDS if not plurals or kind.plural in plurals]
@@ -167,8 +168,6 @@ def pods(cursor: Cursor) -> Iterator[Candidate]:
 
 def containers(cursor: Cursor) -> Iterator[Candidate]:
     """Complete the container names of the pod on the command line, or of all pods if no pod matches."""
-    from knarr.ctl.client.objects.pods import container_names
-
     word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
     pods = _objects(cursor, "pods")
     matching = [pod for pod in pods if pod.metadata.name == word] or pods  # type: ignore[attr-defined]
@@ -194,9 +193,6 @@ def section(name: str) -> Source:
     """Complete the names in one section of the config: contexts, clusters or users."""
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
-        from knarr.control.client.kubeconfig import entries
-        from knarr.ctl.client.config_source import UnusableContext, source_of
-
         try:
             config = source_of(context_of(cursor)).config
         except UnusableContext as err:
@@ -211,13 +207,6 @@ def section(name: str) -> Source:
 
 def _capture_output(cursor: Cursor, *words: str) -> list[str]:
     """Run a ctl command, and split its output into words. Returns an empty list rather than start a stopped runtime."""
-    import io
-    from contextlib import redirect_stdout
-    from pathlib import Path
-
-    from knarr.ctl.client.context import Context
-    from knarr.ctl.lib.parsing.parser import read
-
     context = context_of(cursor)
     endpoint = context.runtime_endpoint
     if not Path(endpoint.removeprefix("unix://")).exists():
@@ -259,8 +248,6 @@ def node_objects(kind: str) -> Source:
 
 def _commands(cursor: Cursor) -> Iterator[Candidate]:
     """Complete names of commands, for ``ctl help``."""
-    from knarr.ctl.lib.parsing.cli import Group
-
     command: object = cursor.root
     for word in cursor.arguments:
         command = command.find(word) if isinstance(command, Group) else None

@@ -13,6 +13,9 @@ from knarr.ctl.projects.compose.project import Project, check_container_names
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.progress import report_progress
 from knarr.storage.files import writing_privately
+lazy from knarr.control.commands.yaml_output import dump
+lazy from knarr.ctl.compose.pods.export import Export, image_finder
+lazy from knarr.ctl.lib.printing.docker_format import format_rows
 
 OUTPUT = cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="Write to FILE [stdout].")
 LISTS = ("services", "volumes", "networks", "profiles", "images")
@@ -94,8 +97,6 @@ def _list_items(project: Project, model: Data, kind: str) -> Iterable[str]:
 
 
 def _list_template(model: Data, kind: str, form: str | None) -> None:
-    from knarr.ctl.lib.printing.docker_format import format_rows
-
     if kind != "variables":
         refuse_with("--no-interpolate", {f"--{kind}": kind not in ("services", "volumes", "networks")})
         print_lines(sorted(model.get(kind, ())))
@@ -114,8 +115,6 @@ def _list_template(model: Data, kind: str, form: str | None) -> None:
 
 
 def _format(data: Data, form: str | None) -> str:
-    from knarr.control.commands.yaml_output import dump
-
     text = json.dumps(data, indent=2)
     return text + "\n" if form == "json" else dump(json.loads(text))
 
@@ -134,8 +133,6 @@ def convert(session: Session, names: Sequence[str], output: Path | None, fill_wi
     \b
         ctl compose convert -o app.yaml
     """
-    from knarr.ctl.compose.pods.export import Export, image_finder
-
     conversion = Export(session.project(names).choose(names), image_finder(session.context), fill_with_shell)
     _write(conversion.text(), output)
     for note in conversion.notes:

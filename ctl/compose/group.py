@@ -19,6 +19,9 @@ from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.progress import report_progress
+lazy from knarr.ctl.compose.pods.listing import list_deployed
+lazy from knarr.ctl.compose.pods.lookup import all_on_pods, answered_variables, find_on_pods
+lazy from knarr.ctl.projects.compose.loader import Options, load, load_uninterpolated
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -133,8 +136,6 @@ class Session:
 
     def project(self, names: Sequence[str] = (), sources: set[Path] | None = None, **options: Any) -> Project:
         """Load the project, also activating the services in ``names``. ``options`` are passed to the loader."""
-        from knarr.ctl.projects.compose.loader import Options, load
-
         project = load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
         if self._follows_dev and (name := self._name_on_engine(project)):
             self._flags["project_name"] = name
@@ -158,8 +159,6 @@ class Session:
         """The objects that ``ctl dev`` has deployed in the local cluster, or None if the cluster is unavailable."""
         if not self._may_use_pods or not os.path.exists(self.context.layout.config):  # noqa: PTH110 - Path may raise
             return None
-        from knarr.ctl.compose.pods.listing import list_deployed
-
         return list_deployed(self.context, self._cleanup)
 
     @property
@@ -170,8 +169,6 @@ class Session:
         """Return the containers of all projects, both on the engine and on pods."""
         containers = containers_of(self.client, "") if self._run_on != "pods" else []
         if self._listing and self._listing.objects:
-            from knarr.ctl.compose.pods.lookup import all_on_pods
-
             for pods in all_on_pods(self.context, self._listing):
                 containers += pods.containers()
         return containers
@@ -179,8 +176,6 @@ class Session:
     def use_answers(self) -> None:
         """Make ``project()`` use the values that the user entered in ``ctl dev`` as defaults for variables."""
         if self._listing and self._listing.objects:
-            from knarr.ctl.compose.pods.lookup import answered_variables
-
             files = self._flags["files"]
             start = Path(files[0]).resolve().parent if files else Path.cwd()
             self._flags["defaults"] = answered_variables(self._listing, [start, *start.parents])
@@ -190,8 +185,6 @@ class Session:
         name = project.name if project else self._flags["project_name"]
         directory = project.directory.resolve() if project else None
         if self._listing and self._listing.objects:
-            from knarr.ctl.compose.pods.lookup import find_on_pods
-
             self.pods = find_on_pods(self.context, self._listing, name, directory, bool(self._run_on), self._warn)
         elif not self._listing and self._may_use_pods:
             self._require_no_record(name, directory)
@@ -226,8 +219,6 @@ class Session:
 
     def uninterpolated(self, **options: Any) -> dict[str, Any]:
         """Return the merged files with their variables left in place. ``options`` are passed to the loader."""
-        from knarr.ctl.projects.compose.loader import Options, load_uninterpolated
-
         all_options = Options(**self._flags, **options, is_for_printing=True)
         return load_uninterpolated(all_options, Path.cwd(), os.environ, self._warn)
 

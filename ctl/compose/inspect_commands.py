@@ -20,6 +20,9 @@ from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.names import object_name
 from knarr.formats import patterns
+lazy from knarr.ctl.compose.pods.logs import PodLogs
+lazy from knarr.ctl.lib.parsing.durations import parse_since
+lazy from knarr.installation.release import VERSION
 
 if TYPE_CHECKING:
     from knarr.ctl.compose.pods.containers import PodContainer
@@ -162,8 +165,6 @@ def logs(
     **query: Any,
 ) -> None:
     """Print the logs of the services' containers."""
-    from knarr.ctl.lib.parsing.durations import parse_since
-
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
     if index and len(names) != 1:
         fail("--index needs the name of exactly one service")
@@ -173,8 +174,6 @@ def logs(
     if index and not containers:
         fail(f'service "{names[0]}" has no container #{index}')
     if session.pods:
-        from knarr.ctl.compose.pods.logs import PodLogs
-
         lines = PrefixedLines(not no_log_prefix, session.has_color and not no_color)
         PodLogs(session.pods, lines, **query).print([*(names or (project.services if project else ()))], index)
         return
@@ -219,8 +218,6 @@ def version(
     \b
         ctl compose version --short
     """
-    from knarr.installation.release import VERSION
-
     if short:
         cli.echo(VERSION)
     else:

@@ -30,6 +30,10 @@ from knarr.ctl.projects.engine.containers import (
 )
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress, warn
+lazy from knarr.ctl.compose.pods.containers import PodContainer
+lazy from knarr.ctl.compose.pods.one_off import run_once
+lazy from knarr.ctl.compose.pods.processes import Process, run_in_pod
+lazy from knarr.ctl.compose.pods.services import start_existing
 
 _RUN_FLAGS = {"volumes": "--volume", "ports": "--publish", "entrypoint": "--entrypoint"}
 """Maps service keys to the ``ctl compose run`` flags that set them, for use in error messages."""
@@ -75,8 +79,6 @@ def start(session: Session, names: Sequence[str], wait: bool, wait_timeout: int)
     """Start the existing containers of the services, and of those that they depend on."""
     _, project, containers = session.existing(names)
     if session.pods:
-        from knarr.ctl.compose.pods.services import start_existing
-
         start_existing(session.pods, project, names, wait, wait_timeout)
         return
     replicas = [container for container in containers if not container.is_one_off]
@@ -105,8 +107,6 @@ def restart(
     """Restart the services' containers, and dependents with 'restart: true'. Only 'up' applies changed files."""
     _, project, containers = session.existing(names)
     if session.pods:
-        from knarr.ctl.compose.pods.services import start_existing
-
         warn_ignored("on pods", {"--timeout": timeout is not None})
         session.pods.require_no_containers(session.pods.deployments(project, names), starts_again=True)
         start_existing(session.pods, project, names, wait=False, timeout_s=0)
@@ -162,8 +162,6 @@ def run(
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
     if pods := session.locate(project):
-        from knarr.ctl.compose.pods.one_off import run_once
-
         warn_ignored("on pods", {"--use-aliases": flags["use_aliases"], "--remove-orphans": flags["remove_orphans"]})
         warn_ignored("with --detach on pods", {"--rm": flags["rm"] and flags["detach"]})
         ensure_images = partial(creation.ensure_images, session)
@@ -252,9 +250,6 @@ def exec_(
     """
     project, container = session.running(name, index)
     if session.pods:
-        from knarr.ctl.compose.pods.containers import PodContainer
-        from knarr.ctl.compose.pods.processes import Process, run_in_pod
-
         process = Process(
             command,
             tty=_has_terminal(flags),

@@ -17,6 +17,8 @@ from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.shared import note_bind_mounts
+lazy from knarr.ctl.compose.watch import watch_target
+lazy from knarr.ctl.projects.watch.loop import Loop
 
 INTERRUPTED = 130
 """The conventional exit code after Ctrl-C (128 + SIGINT)."""
@@ -166,9 +168,6 @@ class _Attached:
 
 def _up_and_watch(session: Session, logs: Logs, creation: Creation) -> int:
     """Build the images and watch for file changes until Ctrl-C, and then stop the containers."""
-    from knarr.ctl.compose.watch import watch_target
-    from knarr.ctl.projects.watch.loop import Loop
-
     # The loop does not know these flags, so they take effect once, before it starts.
     if any((creation.pull, creation.remove_orphans, creation.yes, *creation.forcing_flags.values())):
         creation.create(session, creation.select(session))

@@ -13,6 +13,7 @@ from knarr.ctl.client.images.docker_config import PLATFORM, with_proxies
 from knarr.ctl.container.group import engine_command, for_each_named, names_of
 from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.client.docker.pull import pull, with_default_tag
 
 
 def integer(text: str, bits: int = 32) -> int:
@@ -210,8 +211,6 @@ def _is_image_missing(err: DaemonError) -> bool:
 
 
 def _pull(client: Client, values: dict[str, Any]) -> None:
-    from knarr.ctl.client.docker.pull import pull, with_default_tag
-
     if values["pull"] == "missing" and not values["quiet"]:
         cli.echo(f"Unable to find image '{with_default_tag(values['image'])}' locally", err=True)
     pull(client, values["image"], values["platform"], values["quiet"])

@@ -7,6 +7,7 @@ from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.printing.docker_structs import format_documents
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -120,8 +121,6 @@ def show_documents(
     ``struct`` is the Go type that a ``--format`` template is evaluated against. Errors are printed last, and then
     Failure(1) is raised.
     """
-    from knarr.ctl.lib.printing.docker_structs import format_documents
-
     documents = []
     errors = []
     for name in names:

@@ -16,6 +16,7 @@ from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.lib.printing.go_template import render
 from knarr.formats.units import human_size
+lazy from knarr.ctl.client.images.run_cache import prune_cache
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -143,8 +144,6 @@ def prune(
         print_deleted("Deleted Volumes", response["VolumesDeleted"])
         freed += response["SpaceReclaimed"]
     if not filters:
-        from knarr.ctl.client.images.run_cache import prune_cache
-
         freed += client.prune("build", all=True)["SpaceReclaimed"] + prune_cache()
     response = client.prune("images", filters=parsed | {"dangling": ["false" if every else "true"]})
     deleted = [

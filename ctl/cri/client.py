@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
+lazy import grpc
+
 from knarr.concurrency.tasks import outcomes
 from knarr.concurrency.unraised import pick_first
 from knarr.ctl.client.context import Context
@@ -12,10 +14,10 @@ from knarr.ctl.cri.options import with_template
 from knarr.ctl.cri.settings import Settings
 from knarr.ctl.lib.errors import CtlError, unreachable
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.protos.cri import runtime_pb2_grpc
+lazy from knarr.rpc.serving import open_channel
 
 if TYPE_CHECKING:
-    import grpc
-
     from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
 
 Function = Callable[..., Any]
@@ -25,8 +27,6 @@ class Cri:
     """The gRPC clients for a CRI runtime's RuntimeService and ImageService."""
 
     def __init__(self, settings: Settings, channel: grpc.aio.Channel, image_channel: grpc.aio.Channel) -> None:
-        from knarr.protos.cri import runtime_pb2_grpc
-
         self.settings = settings
         self.endpoint = settings.runtime_endpoint
         self.runtime: RuntimeServiceStub = runtime_pb2_grpc.RuntimeServiceStub(channel)
@@ -37,8 +37,6 @@ class Cri:
 
         On failure, raise a CtlError that describes the action ``what``.
         """
-        import grpc
-
         try:
             response = await rpc
         except grpc.aio.AioRpcError as err:
@@ -49,8 +47,6 @@ class Cri:
 
     def failure(self, err: grpc.aio.AioRpcError, what: str) -> CtlError:
         """Convert a gRPC error into a CtlError. ``what`` describes the action that failed."""
-        import grpc
-
         if err.code() == grpc.StatusCode.UNAVAILABLE:
             return CtlError(unreachable(self.endpoint, err.details()))
         if err.code() == grpc.StatusCode.UNIMPLEMENTED:
@@ -74,8 +70,6 @@ def cri_command(
 
 
 async def _with_runtime(function: Callable[..., Awaitable[None]], settings: Settings, values: dict[str, Any]) -> None:
-    from knarr.rpc.serving import open_channel
-
     endpoint = settings.runtime_endpoint
     async with open_channel(endpoint) as channel, open_channel(settings.image_endpoint or endpoint) as images:
         if settings.timeout > 0:

@@ -5,23 +5,25 @@ import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+lazy from google.protobuf.json_format import ParseDict, ParseError
+
 from knarr.ctl.lib.console.text_files import text_of, warn_about
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.storage.user_files import read_file
+lazy from knarr.control.api.serialization.errors import DecodeError
+lazy from knarr.control.api.serialization.parsing import yaml_documents
+lazy from knarr.protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
 
-    from knarr.protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig
 
 SIGNAL_PREFIX = "SIGNAL_"
 
 
 def load_pod_config(path: Path) -> PodSandboxConfig:
     """Read a PodSandboxConfig from a file, generating a UID if there is none. Raises CtlError if it is invalid."""
-    from knarr.protos.cri.runtime_pb2 import PodSandboxConfig
-
     config = _load(path, PodSandboxConfig())
     if not (config.metadata.name and config.metadata.namespace):
         raise CtlError(f"{path}: metadata.name and metadata.namespace must be set")
@@ -31,8 +33,6 @@ def load_pod_config(path: Path) -> PodSandboxConfig:
 
 def load_container_config(path: Path) -> ContainerConfig:
     """Read a ContainerConfig from a file. Raises CtlError if it is invalid."""
-    from knarr.protos.cri.runtime_pb2 import ContainerConfig
-
     config = _load(path, ContainerConfig())
     if not config.metadata.name:
         raise CtlError(f"{path}: metadata.name must be set")
@@ -43,11 +43,6 @@ def load_container_config(path: Path) -> ContainerConfig:
 
 
 def _load[ConfigT: ("PodSandboxConfig", "ContainerConfig")](path: Path, message: ConfigT) -> ConfigT:
-    from google.protobuf.json_format import ParseDict, ParseError
-
-    from knarr.control.api.serialization.errors import DecodeError
-    from knarr.control.api.serialization.parsing import yaml_documents
-
     try:
         documents = yaml_documents(text_of(str(path), read_file(path)), warn=warn_about(path))
     except FileNotFoundError:

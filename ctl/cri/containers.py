@@ -1,7 +1,7 @@
 """The ``ctl cri`` commands for containers: ps, inspect, create, start, run, stop, rm and update."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
@@ -15,9 +15,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 from knarr.ctl.lib.printing import formatting
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")
@@ -69,8 +67,6 @@ async def ps(
 
 
 async def _repo_tag(cri: Cri, image: str) -> str:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=image))
     tags = (await cri.call(cri.images.ImageStatus(request), f'image status for "{image}"')).image.repo_tags
     return tags[0] if tags else image
@@ -138,8 +134,6 @@ async def inspect(
 
 async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> pb.ContainerStatusResponse:
     """Fetch a container's status from the runtime. Raises CtlError."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.ContainerStatusRequest(container_id=container_id, verbose=verbose)
     response: pb.ContainerStatusResponse = await cri.call(
         cri.runtime.ContainerStatus(request), f'getting the status of container "{container_id}"'
@@ -158,8 +152,6 @@ def _status_dict(status: pb.ContainerStatus) -> dict[str, Any]:
 
 
 def _print_status(response: pb.ContainerStatusResponse) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     status = response.status
     fields: list[tuple[str, object]] = [
         ("ID", status.id),
@@ -220,8 +212,6 @@ async def _create(
     cancel_timeout: float,
     **auth: str,
 ) -> str:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     container = load_container_config(config)
     if pull:
         await pull_image(cri, container.image.image, credentials(**auth), pod_config, timeout_s=pull_timeout)
@@ -242,8 +232,6 @@ async def start(
 
 
 async def _start(cri: Cri, container_id: str) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     rpc = cri.runtime.StartContainer(pb.StartContainerRequest(container_id=container_id))
     await cri.call(rpc, f'starting the container "{container_id}"')
 
@@ -291,8 +279,6 @@ async def stop(
 
 
 async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.StopContainerRequest(container_id=container_id, timeout=timeout_s)
     await cri.call(cri.runtime.StopContainer(request), f'stopping the container "{container_id}"')
     cli.echo(container_id)
@@ -315,8 +301,6 @@ async def rm(
 
 
 async def _remove(cri: Cri, container_id: str, force: bool, keep_logs: bool) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     status = (await status_of(cri, container_id)).status
     if status.state == pb.CONTAINER_RUNNING:
         if not force:
@@ -350,8 +334,6 @@ async def update(
     **limits: Any,
 ) -> None:
     """Change the resource limits of one or more running containers."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     resources = pb.LinuxContainerResources(cpu_shares=cpu_share, memory_limit_in_bytes=memory, **limits)
     for container_id in ids:
         request = pb.UpdateContainerResourcesRequest(container_id=container_id, linux=resources)

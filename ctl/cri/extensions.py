@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.cri import options, procfs
 from knarr.ctl.cri.client import Cri, cri_command
@@ -18,9 +18,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
 from knarr.formats.units import human_size
 from knarr.linux.procfs import name as process_name
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.cri_runtime.images.layers.changes import changes_in
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID")
 
@@ -29,8 +28,6 @@ TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID"
 @options.output(formats=("table", "json", "yaml"))
 async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CONTAINER-ID")) -> None:
     """List the files that a container added (A), changed (C) and deleted (D) in its root file system."""
-    from knarr.cri_runtime.images.layers.changes import changes_in
-
     response = await status_of(cri, container_id, verbose=True)
     upper, lowers, mounts = _layers(info_of(response), response.status)
     differences = changes_in(upper, lowers, mounts)
@@ -83,8 +80,6 @@ async def top(
 
 
 async def _sample(cri: Cri) -> dict[str, Any]:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest())
     return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
 
@@ -140,8 +135,6 @@ def draw(branch: Branch) -> Iterator[str]:
 
 
 async def _pod(cri: Cri, pod_id: str) -> Branch:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=True)
     response = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
     status = response.status

@@ -1,22 +1,21 @@
 """Commands for images: images, inspecti, pull, rmi, imagefsinfo."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import click
 
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
-from knarr.ctl.cri.config import load_pod_config
+from knarr.ctl.cri.config import labels_of, load_pod_config
 from knarr.ctl.cri.group import cri
 from knarr.ctl.cri.image_filter import filter_images
-from knarr.ctl.cri.selection import find_containers
+from knarr.ctl.cri.selection import find_containers, id_of_image
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
 from knarr.formats.units import human_size
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 by_condition = cli.option(
     *("-f", "--filter", "conditions"),
@@ -62,8 +61,6 @@ async def images(
 
 async def find_images(cri: Cri, repository: str = "") -> list[pb.Image]:
     """The runtime's images, sorted by name and optionally limited to ``repository``. Raises CtlError."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     image_filter = pb.ImageFilter(image=pb.ImageSpec(image=repository)) if repository else None
     response = await cri.call(cri.images.ListImages(pb.ListImagesRequest(filter=image_filter)), "listing images")
     return sorted(response.images, key=lambda image: (sorted(image.repo_tags), image.id))
@@ -128,8 +125,6 @@ def _print_status(response: pb.ImageStatusResponse) -> None:
 
 async def image_status(cri: Cri, reference: str, verbose: bool = False) -> pb.ImageStatusResponse:
     """Fetch an image's status from the runtime. Raises CtlError if the call fails or the image does not exist."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
     response: pb.ImageStatusResponse = await cri.call(
         cri.images.ImageStatus(request), f'image status for "{reference}"'
@@ -155,8 +150,6 @@ async def pull(
     **auth: str,
 ) -> None:
     """Pull an image from a registry."""
-    from knarr.ctl.cri.config import labels_of
-
     sandbox = load_pod_config(pod_config) if pod_config else None
     reference = await pull_image(
         cri, image, credentials(**auth), sandbox, labels_of(annotations), timeout_s=pull_timeout
@@ -166,8 +159,6 @@ async def pull(
 
 def credentials(creds: str = "", auth: str = "", username: str = "") -> pb.AuthConfig | None:
     """Build registry credentials from the flags, or return None if none are set. Prompts for a missing password."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     if bool(creds) + bool(auth) + bool(username) > 1:
         raise CtlError("--creds, --auth and --username are mutually exclusive")
     if auth:
@@ -176,8 +167,6 @@ def credentials(creds: str = "", auth: str = "", username: str = "") -> pb.AuthC
     if not user:
         return None
     if not colon:
-        import click
-
         password = click.prompt("Enter Password", hide_input=True, err=True)
     return pb.AuthConfig(username=user, password=password)
 
@@ -191,8 +180,6 @@ async def pull_image(
     timeout_s: float = 0.0,
 ) -> str:
     """Pull and return the image's reference. Raises CtlError."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     spec = pb.ImageSpec(image=image, annotations=annotations or {})
     request = pb.PullImageRequest(image=spec, auth=auth, sandbox_config=sandbox)
     rpc = cri.images.PullImage(request, timeout=finite_or_none(timeout_s or None))
@@ -219,15 +206,11 @@ async def rmi(
 
 
 async def _used_image_ids(cri: Cri) -> set[str]:
-    from knarr.ctl.cri.selection import id_of_image
-
     containers = await find_containers(cri, every=True)
     return {container.image_id or await id_of_image(cri, container.image.image) for container in containers}
 
 
 async def _remove(cri: Cri, image_id: str) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     image = (await image_status(cri, image_id)).image
     rpc = cri.images.RemoveImage(pb.RemoveImageRequest(image=pb.ImageSpec(image=image_id)))
     await cri.call(rpc, f'removing image "{image_id}"')
@@ -239,8 +222,6 @@ async def _remove(cri: Cri, image_id: str) -> None:
 @options.document()
 async def imagefsinfo(cri: Cri, form: str) -> None:
     """Return image filesystem info."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     response = await cri.call(cri.images.ImageFsInfo(pb.ImageFsInfoRequest()), "getting image filesystem info")
     if form != "table":
         return formatting.print_data({"status": formatting.to_dict(response)}, form)

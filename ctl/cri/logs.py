@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from knarr.containers.crilog import STREAMS, Formatter, parse
 from knarr.containers.logreader import LogReader
@@ -14,9 +13,7 @@ from knarr.ctl.lib.console.terminal import write_all
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_since
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 FOLLOW_S = 0.2
 """How often ``logs --follow`` polls the log file. The standard library has no inotify support."""
@@ -65,15 +62,11 @@ async def logs(
 
 
 async def _reopen(cri: Cri, container_id: str) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     rpc = cri.runtime.ReopenContainerLog(pb.ReopenContainerLogRequest(container_id=container_id))
     await cri.call(rpc, "reopening container logs")
 
 
 async def _is_running(cri: Cri, container_id: str) -> bool:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     return (await status_of(cri, container_id)).status.state == pb.CONTAINER_RUNNING
 
 

@@ -1,7 +1,7 @@
 """Commands for pods: pods, inspectp, runp, stopp, rmp."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
@@ -13,9 +13,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
 from knarr.ctl.lib.printing import formatting
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}
@@ -88,8 +86,6 @@ async def inspectp(
     cri: Cri, form: str, quiet: bool, ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="POD-ID..."), **filters: Any
 ) -> None:
     """Display the status of one or more pods."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     options.warn_ignored_filters(ids, filters)
     selected = ids or [pod.id for pod in await find_pods(cri, **filters)]
     if not selected:
@@ -113,8 +109,6 @@ async def inspectp(
 
 
 def _print_status(response: pb.PodSandboxStatusResponse) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     fields = _fields(response.status)
     fields[5] = ("Status", pb.PodSandboxState.Name(response.status.state))
     addresses: list[tuple[str, object]] = [("IP Addresses", response.status.network.ip)]
@@ -136,8 +130,6 @@ async def runp(
 
 async def run_pod(cri: Cri, config: pb.PodSandboxConfig, runtime: str, timeout_s: float = 0.0) -> str:
     """Run a sandbox and return its id. Raises CtlError."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.RunPodSandboxRequest(config=config, runtime_handler=runtime)
     rpc = cri.runtime.RunPodSandbox(request, timeout=finite_or_none(timeout_s or None))
     response: pb.RunPodSandboxResponse = await cri.call(rpc, "running pod sandbox")
@@ -168,8 +160,6 @@ async def rmp(
 
 
 async def _remove(cri: Cri, pod_id: str, force: bool) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id)
     status = (await cri.call(cri.runtime.PodSandboxStatus(request), f'getting sandbox status of pod "{pod_id}"')).status
     if status.state == pb.SANDBOX_READY:
@@ -183,7 +173,5 @@ async def _remove(cri: Cri, pod_id: str, force: bool) -> None:
 
 
 async def _stop(cri: Cri, pod_id: str) -> None:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     rpc = cri.runtime.StopPodSandbox(pb.StopPodSandboxRequest(pod_sandbox_id=pod_id))
     await cri.call(rpc, f'stopping the pod sandbox "{pod_id}"')

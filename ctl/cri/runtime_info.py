@@ -2,11 +2,14 @@
 
 import asyncio
 
+lazy import grpc
+
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
 from knarr.ctl.cri.group import cri
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 WATCH_S = 0.5
 
@@ -14,8 +17,6 @@ WATCH_S = 0.5
 @cri_command(cri, "version")
 async def version(cri: Cri) -> None:
     """Display runtime version information."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     response = await cri.call(cri.runtime.Version(pb.VersionRequest(version="v1")), "getting the runtime version")
     for key, value in (
         ("Version", response.version),
@@ -31,8 +32,6 @@ async def version(cri: Cri) -> None:
 @options.document(formats=("json", "yaml", "go-template"))
 async def info(cri: Cri, quiet: bool, form: str) -> None:
     """Display information of the container runtime."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     response = await cri.call(cri.runtime.Status(pb.StatusRequest(verbose=not quiet)), "getting the status of runtime")
     handlers = [formatting.fields_set(handler) for handler in response.runtime_handlers]
     data = {"status": formatting.to_dict(response.status), "runtimeHandlers": handlers}
@@ -45,8 +44,6 @@ async def info(cri: Cri, quiet: bool, form: str) -> None:
 @options.output(formats=("json", "yaml", "table"))
 async def runtime_config(cri: Cri, form: str) -> None:
     """Retrieve the container runtime configuration."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     response = await cri.call(cri.runtime.RuntimeConfig(pb.RuntimeConfigRequest()), "getting the runtime config")
     if form == "table":
         cli.echo(f"cgroup driver:   {pb.CgroupDriver.Name(response.linux.cgroup_driver)}")
@@ -60,8 +57,6 @@ async def update_runtime_config(
     pod_cidr: str = cli.option("-p", "--pod-cidr", required=True, metavar="CIDR", help="Range of pod addresses."),
 ) -> None:
     """Update the runtime configuration."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     config = pb.RuntimeConfig(network_config=pb.NetworkConfig(pod_cidr=pod_cidr))
     rpc = cri.runtime.UpdateRuntimeConfig(pb.UpdateRuntimeConfigRequest(runtime_config=config))
     await cri.call(rpc, "updating the runtime config")
@@ -71,8 +66,6 @@ async def update_runtime_config(
 @options.output(default="json", formats=("json", "yaml"))
 async def metricdescs(cri: Cri, form: str) -> None:
     """List the descriptors of the metrics that metricsp lists."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     rpc = cri.runtime.ListMetricDescriptors(pb.ListMetricDescriptorsRequest())
     formatting.print_data(formatting.to_dict(await cri.call(rpc, "listing metric descriptors")), form)
 
@@ -82,8 +75,6 @@ async def metricdescs(cri: Cri, form: str) -> None:
 @options.output(default="json", formats=("json", "yaml"))
 async def metricsp(cri: Cri, watch: bool, form: str) -> None:
     """List pod metrics."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     while True:
         rpc = cri.runtime.ListPodSandboxMetrics(pb.ListPodSandboxMetricsRequest())
         formatting.print_data(formatting.to_dict(await cri.call(rpc, "listing pod metrics")), form)
@@ -96,10 +87,6 @@ async def metricsp(cri: Cri, watch: bool, form: str) -> None:
 @options.document(formats=("json", "yaml", "go-template"))
 async def events(cri: Cri, form: str) -> None:
     """Stream the events of containers, until Ctrl-C."""
-    import grpc
-
-    from knarr.protos.cri import runtime_pb2 as pb
-
     try:
         async for event in cri.runtime.GetContainerEvents(pb.GetEventsRequest()):
             formatting.print_data(formatting.to_dict(event), form)
@@ -114,8 +101,6 @@ async def checkpoint(
     export: str = cli.option("-e", "--export", default="", metavar="FILE", help="Archive file to write."),
 ) -> None:
     """Checkpoint one or more running containers."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     for container_id in ids:
         rpc = cri.runtime.CheckpointContainer(pb.CheckpointContainerRequest(container_id=container_id, location=export))
         await cri.call(rpc, f'checkpointing the container "{container_id}"')

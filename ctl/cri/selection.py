@@ -12,6 +12,7 @@ from knarr.ctl.cri.config import labels_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.formats import patterns
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 if TYPE_CHECKING:
     from knarr.protos.cri.runtime_pb2 import Container, PodSandbox
@@ -32,8 +33,6 @@ async def find_pods(
     last: int = 0,
 ) -> list[PodSandbox]:
     """The pods that match all filters, newest first. Raises CtlError."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     pod_filter = pb.PodSandboxFilter(id=by_id, label_selector=labels_of(labels))
     if state:
         pod_filter.state.MergeFrom(pb.PodSandboxStateValue(state=f"SANDBOX_{state.upper()}"))
@@ -61,8 +60,6 @@ async def find_containers(
 
     Only running containers are included, unless ``every``, ``state``, ``latest`` or ``last`` is set.
     """
-    from knarr.protos.cri import runtime_pb2 as pb
-
     warn_ignored("with --latest or --last", {"--state": state and (latest or last)})
     container_filter = pb.ContainerFilter(id=by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
     if not (latest or last or (every and not state)):
@@ -80,8 +77,6 @@ async def find_containers(
 
 async def id_of_image(cri: Cri, reference: str) -> str:
     """Return the ID of the referenced image, or an empty string if the image does not exist."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference))
     response: pb.ImageStatusResponse = await cri.call(
         cri.images.ImageStatus(request), f'image status for "{reference}"'

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
@@ -12,9 +11,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
 from knarr.formats.units import human_size
-
-if TYPE_CHECKING:
-    from knarr.protos.cri import runtime_pb2 as pb
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")
@@ -41,8 +38,6 @@ async def stats(
     every: bool = cli.option("-a", "--all", help="Also show containers without any usage."),
 ) -> None:
     """List container(s) resource usage statistics."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     stats_filter = pb.ContainerStatsFilter(id=container or by_id, pod_sandbox_id=pod, label_selector=labels_of(labels))
 
     async def sample() -> list[pb.ContainerStats]:
@@ -76,8 +71,6 @@ async def statsp(
     pod: str = cli.argument(default="", metavar="[ID]"),
 ) -> None:
     """List pod statistics."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     stats_filter = pb.PodSandboxStatsFilter(id=pod or by_id, label_selector=labels_of(labels))
 
     async def sample() -> list[pb.PodSandboxStats]:

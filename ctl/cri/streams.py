@@ -16,6 +16,8 @@ from knarr.ctl.lib.console.stream_client import StreamTLS, forward_connection, r
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
+lazy from knarr.containers.port_users import explain_listen_error
+lazy from knarr.protos.cri import runtime_pb2 as pb
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),
@@ -104,8 +106,6 @@ async def _targets(cri: Cri, words: tuple[str, ...], filters: dict[str, Any]) ->
 
 
 async def _exec_sync(cri: Cri, container_id: str, command: list[str], timeout_s: int) -> int:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=timeout_s)
     response = await cri.call(cri.runtime.ExecSync(request), f"executing command in container {container_id}")
     sys.stdout.buffer.write(response.stdout)
@@ -116,8 +116,6 @@ async def _exec_sync(cri: Cri, container_id: str, command: list[str], timeout_s:
 
 
 async def _exec(cri: Cri, container_id: str, command: list[str], stdin: bool, tty: bool, tls: StreamTLS) -> int:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     _require_terminal(stdin, tty)
     request = pb.ExecRequest(container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     response = await cri.call(cri.runtime.Exec(request), f"executing command in container {container_id}")
@@ -142,8 +140,6 @@ async def attach(
     **tls: str,
 ) -> None:
     """Attach to a running container."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     _require_terminal(stdin, tty)
     request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     response = await cri.call(cri.runtime.Attach(request), f"attaching to container {container_id}")
@@ -163,8 +159,6 @@ async def port_forward(
     **tls: str,
 ) -> None:
     """Forward local ports to a pod, until Ctrl-C."""
-    from knarr.protos.cri import runtime_pb2 as pb
-
     _warn_ignored_transport(transport)
     stream_tls = StreamTLS(**tls)
     status = cri.runtime.PodSandboxStatus(pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id))
@@ -196,8 +190,6 @@ def parse_port(text: str) -> tuple[int, int]:
 async def _listen(
     connections: TaskSet, cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS
 ) -> list[asyncio.Server]:
-    from knarr.protos.cri import runtime_pb2 as pb
-
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         cli.echo(f"Handling connection for {port}")
         try:
@@ -211,8 +203,6 @@ async def _listen(
     try:
         servers = [await asyncio.start_server(accept, "127.0.0.1", local)]
     except OSError as err:
-        from knarr.containers.port_users import explain_listen_error
-
         raise CtlError(f"unable to listen on port {local}: {explain_listen_error(err, '127.0.0.1', local)}") from err
     port = servers[0].sockets[0].getsockname()[1]
     cli.echo(f"Forwarding from 127.0.0.1:{port} -> {remote}")

@@ -23,6 +23,7 @@ from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
+lazy from knarr.ctl.testkit.cluster import TemporaryCluster
 
 DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 
@@ -63,8 +64,6 @@ def demo(
 
 
 def _run_simulated(explanation: str, keep: bool) -> None:
-    from knarr.ctl.testkit.cluster import TemporaryCluster
-
     cli.inform(f"No container will run in this demo, because {explanation}")
     cli.inform("\n# Starting a real control plane with simulated nodes. Their pods become ready, but execute nothing.")
     with TemporaryCluster(NODES, containers=False) as cluster:

@@ -31,6 +31,13 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.ctl.dev.display.dry_run import print_plan
+lazy from knarr.ctl.dev.display.web_status import WebStatus
+lazy from knarr.ctl.dev.reset.command import reset_service
+lazy from knarr.ctl.dev.session import develop
+lazy from knarr.ctl.dev.targets.down import require_same_project, take_down
+lazy from knarr.ctl.dev.targets.existing import find_engine, run_in_service
+lazy from knarr.ctl.dev.targets.takeover import settle_ownership
 lazy from knarr.ctl.local.host.rootless.isolation import require_namespaces
 
 
@@ -203,8 +210,6 @@ def _run(context: Context, flags: Flags) -> None:
     namespace = _namespace_of(context)
     interview = Interview(typed, context.namespace, flags.ask, flags.run_on, namespace)
     if flags.dry_run:
-        from knarr.ctl.dev.display.dry_run import print_plan
-
         interview.complete(is_final=True)
         print_plan(interview.selection, namespace, bool(context.namespace), flags.run_on, as_json=bool(flags.output))
         interview.remember(are_builds_ready=False)
@@ -243,19 +248,12 @@ def _run_action(context: Context, flags: Flags, interview: Interview, objects: O
     selection = interview.selection
     origin = objects.origin
     if flags.exec_service is not None:
-        from knarr.ctl.dev.targets.existing import run_in_service
-
         _settle_ownership(context, objects, None, deploys=False)
         run_in_service(context, objects, selection, flags.exec_service, command=flags.services)
     elif flags.reset is not None:
-        from knarr.ctl.dev.reset.command import reset_service
-
         _settle_ownership(context, objects, None, deploys=False)
         reset_service(context, objects, selection, flags.reset, is_confirmed=flags.yes)
     elif flags.down:
-        from knarr.ctl.dev.display.web_status import WebStatus
-        from knarr.ctl.dev.targets.down import require_same_project, take_down
-
         _settle_ownership(context, objects, flags.take_over, deploys=False)
         if flags.selection.files:
             require_same_project(context, objects, origin, selection)
@@ -296,8 +294,6 @@ def _develop(context: Context, flags: Flags, interview: Interview, objects: Obje
 
     Some questions arise only at this stage, for example after a chart's dependencies have been fetched.
     """
-    from knarr.ctl.dev.session import develop
-
     has_node_files = read_settings(context.layout).node_files
     interview.ask_for_values(lambda plan: run_blocking(check_needs(objects, has_node_files, plan)))
     while True:
@@ -317,9 +313,6 @@ def _namespace_of(context: Context) -> str:
 
 
 def _settle_ownership(context: Context, objects: Objects, take_over: str | None, deploys: bool) -> None:
-    from knarr.ctl.dev.targets.existing import find_engine
-    from knarr.ctl.dev.targets.takeover import settle_ownership
-
     origin = objects.origin
     # Links are not resolved, since the recorded path may now be one.
     requested = Path(abspath(take_over)) if take_over else None  # noqa: PTH100

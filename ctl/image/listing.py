@@ -15,6 +15,9 @@ from knarr.ctl.lib.printing import zero_values
 from knarr.ctl.lib.printing.docker_format import format_rows
 from knarr.ctl.lib.printing.docker_structs import format_documents
 from knarr.formats.units import human_duration, human_size
+lazy from knarr.cri_runtime.images.docker_format import document_of
+lazy from knarr.ctl.image.filters import filter_images
+lazy from knarr.formats import go_json
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import HistoryEntry, Image
@@ -64,8 +67,6 @@ async def ls(
         reference, filters = "", (f"reference={reference}", *filters)
     found = list((await images.List(pb.ListRequest(reference=reference))).images)
     if filters:
-        from knarr.ctl.image.filters import filter_images
-
         found = await filter_images(images, found, filters)
     if artifacts:
         found = [image for image in found if image.artifact_type]
@@ -138,8 +139,6 @@ async def inspect(
 async def _document(images: Images, response: pb.InspectResponse) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
-    from knarr.cri_runtime.images.docker_format import document_of
-
     history = await images.History(pb.HistoryRequest(image=response.image.id))
     document = document_of(response, history.entries)
     config = {**zero_values.IMAGE_CONFIG, **document["Config"]}
@@ -147,8 +146,6 @@ async def _document(images: Images, response: pb.InspectResponse) -> dict[str, A
 
 
 def _manifest(response: pb.InspectResponse) -> object:
-    from knarr.formats import go_json
-
     return go_json.loads(response.manifest)
 
 

@@ -3,6 +3,8 @@
 import sys
 from typing import TYPE_CHECKING
 
+lazy import click
+
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import Login, find_login, registry_scope
@@ -60,8 +62,6 @@ def _resolve_login(scope: str, username: str, from_stdin: bool) -> Login:
         return stored
     if not sys.stdin.isatty():
         raise CtlError("there is no terminal to ask for the password: use --username and --password-stdin")
-    import click
-
     username = username or click.prompt("Username", err=True)
     return Login(username, click.prompt("Password", hide_input=True, err=True))
 

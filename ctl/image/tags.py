@@ -2,6 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+lazy import click
+
 from knarr.containers.image_names import familiar
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
@@ -11,6 +13,8 @@ from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.formats.units import human_size
 from knarr.rpc.blocking_client import CallFailed
+lazy from knarr.ctl.client.images.run_cache import prune_cache
+lazy from knarr.ctl.image.filters import filter_images
 
 if TYPE_CHECKING:
     pass
@@ -69,13 +73,9 @@ async def prune(
     filters = with_prune_filters(filters)
     what = "images not used by any container or workload" if every else "dangling images, and the build cache"
     if not force:
-        import click
-
         click.confirm(_PRUNE_WARNING.format(what), abort=True, err=True)
     selected = []
     if filters:
-        from knarr.ctl.image.filters import filter_images
-
         selected = [
             image.id for image in await filter_images(images, (await images.List(pb.ListRequest())).images, filters)
         ]
@@ -87,8 +87,6 @@ async def prune(
         cli.echo(f"deleted: {text}" if text.startswith("sha256:") else f"untagged: {familiar(text)}")
     freed = response.freed_bytes
     if not filters:
-        from knarr.ctl.client.images.run_cache import prune_cache
-
         freed += prune_cache()
     cli.echo(f"Total reclaimed space: {human_size(freed)}")
 

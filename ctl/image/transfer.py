@@ -1,5 +1,9 @@
 """``ctl image pull`` and ``push``: copy images between this node and registries."""
 
+lazy import json
+
+lazy import click
+
 from knarr.containers.image_names import familiar, split_name
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
@@ -8,6 +12,8 @@ from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.printing.table import render
+lazy from knarr.formats.units import human_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,8 +41,6 @@ def auth_for(name: str, creds: str = "") -> Auth | None:
         return None if login is None else pb.Auth(**vars(login))
     user, colon, password = creds.partition(":")
     if not colon:
-        import click
-
         password = click.prompt("Password", hide_input=True, err=True)
     return pb.Auth(username=user, password=password)
 
@@ -133,11 +137,6 @@ async def referrers(
     form: str = cli.option("--format", type=cli.choice("table", "json"), default="table", help="Output format."),
 ) -> None:
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""
-    import json
-
-    from knarr.ctl.lib.printing.table import render
-    from knarr.formats.units import human_size
-
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)
     descriptors = (await images.Referrers(request)).referrers

@@ -32,6 +32,8 @@ from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.local.upstream.download import resolve_programs
 from knarr.installation import installed, portable
 lazy from knarr.control.client import Client
+lazy from knarr.ctl.lab import bootstrap, lab
+lazy from knarr.ctl.lab.bootstrap import start
 lazy from knarr.ctl.lab.lab import Lab
 lazy from knarr.ctl.lab.machine import Machine
 
@@ -99,8 +101,6 @@ class Cluster:
         self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
-            from knarr.ctl.lab import lab
-
             self._lab = lab.Lab(self.state_dir)
         self.layout = Layout(self.state_dir / "a" / "state" if machines else self.state_dir)
         self.port_offset = 0
@@ -128,8 +128,6 @@ class Cluster:
     def up(self) -> str:
         """Start the components that are stopped, like ``ctl up``, and machines that are off."""
         if self._lab:
-            from knarr.ctl.lab import bootstrap
-
             lines: list[str] = []
             self._lab.start(self.machines)
             bootstrap.form(
@@ -247,8 +245,6 @@ class Cluster:
 
     def start(self, *machines: str) -> None:
         """Start machines that were killed, and their cluster components."""
-        from knarr.ctl.lab.bootstrap import start
-
         for machine in machines:
             self._required_lab.revive(machine)
             start(self._pick_machine(machine))

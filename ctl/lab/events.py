@@ -11,16 +11,15 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from knarr.ctl.lab import timeline
 from knarr.ctl.lab.machine import Machine
 from knarr.ctl.lab.switch import Cut
 from knarr.ctl.lab.timeline import Entry
 from knarr.installation import installed
-
-if TYPE_CHECKING:
-    from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.control.client import errors
+lazy from knarr.ctl.client.context import Context
+lazy from knarr.protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 120.0
 """How long to keep trying to publish events, for example while the cluster has no quorum."""
@@ -51,9 +50,6 @@ def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
 
 async def publish_events(directory: Path, state_dir: Path) -> None:
     """Create a Kubernetes Event for each entry in the lab's timeline that has not been published yet."""
-    from knarr.control.client import errors
-    from knarr.ctl.client.context import Context
-
     marker = directory / "told"
     deadline = time.monotonic() + DEADLINE_S
     async with Context(state_dir=state_dir).client() as client:
@@ -73,8 +69,6 @@ async def publish_events(directory: Path, state_dir: Path) -> None:
 
 def event_of(entry: Entry) -> core.Event:
     """Convert a timeline entry to a Kubernetes Event."""
-    from knarr.protos.k8s import core_v1_pb2 as core
-
     kind = "Warning" if entry.what in timeline.WARNING_REASONS else "Normal"
     event = core.Event(type=kind, reason=entry.what, message=entry.message, count=1, reportingComponent="lab")
     event.metadata.namespace, event.metadata.name = "default", f"{entry.machine}.{int(entry.at * 1e9):x}"

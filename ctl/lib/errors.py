@@ -8,9 +8,21 @@ stale generated code         error: the files in ... are newer ...    1
 a command's own exit code    (nothing)                                that code
 """
 
+import os
 import sys
+lazy from pathlib import Path
+
+lazy import grpc
 
 from knarr.ctl.lib.messages import format_message
+lazy from knarr.control.api import errors
+lazy from knarr.control.commands.messages import format_api_error
+lazy from knarr.ctl.lib.libraries import library_remedy
+lazy from knarr.ctl.lib.sudo import with_sudo
+lazy from knarr.formats.redaction import redact
+lazy from knarr.installation.stale_code import stale_code_error
+lazy from knarr.rpc.blocking_client import failure_of
+lazy from knarr.storage import full_disk
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,8 +50,6 @@ class CtlError(Exception):
 
     def __init__(self, *args: object) -> None:
         if any(isinstance(arg, str) and "://" in arg for arg in args):  # a URL may have a login
-            from knarr.formats.redaction import redact
-
             args = tuple(redact(arg) if isinstance(arg, str) else arg for arg in args)
         super().__init__(*args)
 
@@ -68,15 +78,10 @@ def causes(error: BaseException | None) -> list[BaseException]:
 
 def unreachable(endpoint: str, details: str | None) -> str:
     """The error message for a runtime that does not respond at ``endpoint``, with the remedy."""
-    import os
-    from pathlib import Path
-
     path = Path(endpoint.removeprefix("unix://"))
     if endpoint.startswith("unix:") and not path.exists():
         details = f"{path} does not exist"
     elif endpoint.startswith("unix:") and not os.access(path, os.W_OK):
-        from knarr.ctl.lib.sudo import with_sudo
-
         return f"permission denied for {path}: run it with sudo, as {with_sudo(['...'])}"
     return (
         f"cannot connect to a container runtime at {endpoint} ({details}): start one with 'ctl up', "
@@ -94,8 +99,6 @@ class RpcErrorTranslator:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, err: BaseException | None, trace: object) -> None:
-        from knarr.rpc.blocking_client import failure_of
-
         failure = failure_of(err) if err else None
         if failure is None:
             return
@@ -143,8 +146,6 @@ def explain(err: BaseException) -> str | None:
     for rule in (_from_ctl, _from_server, _from_grpc, _from_system, _from_missing_library, _from_old_code):
         if (text := rule(err)) is not None:
             if isinstance(err, OSError) or err.__cause__:
-                from knarr.storage import full_disk
-
                 return full_disk.explain(err, text)
             return text
     return None
@@ -158,8 +159,6 @@ def _from_ctl(err: BaseException) -> str | None:
 def _from_missing_library(err: BaseException) -> str | None:
     if not isinstance(err, ImportError):
         return None
-    from knarr.ctl.lib.libraries import library_remedy
-
     remedy = library_remedy(err)
     return f"error: {err}\nTo fix this, {remedy}" if remedy else None
 
@@ -168,8 +167,6 @@ def _from_old_code(err: BaseException) -> str | None:
     """Return a message that blames outdated generated code for the error, or None if that code is up to date."""
     if not isinstance(err, Exception):
         return None
-    from knarr.installation.stale_code import stale_code_error
-
     explanation = stale_code_error()
     return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None
 
@@ -177,8 +174,6 @@ def _from_old_code(err: BaseException) -> str | None:
 def _from_server(err: BaseException) -> str | None:
     if "knarr.control.api.errors" not in sys.modules:
         return None
-    from knarr.control.api import errors
-
     if isinstance(err, errors.Unavailable) and not errors.has_cause(err, errors.RELAY_STOPPING):  # that has its remedy
         remedy = "'ctl status' shows what is running, and 'ctl up' starts what is missing."
         if _is(err, "knarr.control.client.grpc_errors", "NotGrpcServer"):
@@ -189,8 +184,6 @@ def _from_server(err: BaseException) -> str | None:
     if _is(err, "knarr.control.client.http.login", "LoginFailed"):
         return f"error: {err}"
     if isinstance(err, errors.ApiError):
-        from knarr.control.commands.messages import format_api_error
-
         text = format_api_error(err)
         if err.message.startswith(_HANDLER_CRASHED):  # a running server may have imported modules of two versions
             text += "\nIf you have installed another version of knarr, run 'ctl upgrade' for this cluster."
@@ -201,8 +194,6 @@ def _from_server(err: BaseException) -> str | None:
 def _from_grpc(err: BaseException) -> str | None:
     if "grpc" not in sys.modules:
         return None
-    import grpc
-
     if not isinstance(err, grpc.RpcError):
         return None
     code = err.code() if hasattr(err, "code") else None
@@ -215,8 +206,6 @@ def _from_grpc(err: BaseException) -> str | None:
 def _from_system(err: BaseException) -> str | None:
     """Return the message for an OSError or an input validation error, or None for any other exception."""
     if isinstance(err, PermissionError) and err.filename:
-        from knarr.ctl.lib.sudo import with_sudo
-
         return f"error: permission denied for {err.filename}: run it with sudo, as {with_sudo(['...'])}"
     if isinstance(err, UnicodeError):  # without the text itself, which may be a secret
         return "error: not UTF-8 text: check the encoding of the arguments and of the input files"
@@ -238,7 +227,5 @@ def _print_error(text: str) -> int:
 
 def _silence_stdout() -> int:
     """Redirect stdout to /dev/null after a broken pipe, so that the flush at exit does not fail. Return exit code 1."""
-    import os
-
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     return 1

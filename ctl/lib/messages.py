@@ -3,6 +3,7 @@
 import os
 
 from knarr.ctl.lib.sanitize import printable
+lazy from knarr.ctl.lib.wrapping import wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -23,6 +24,4 @@ def format_message(text: str, stream: TextIO) -> str:
     columns = columns_of(stream)
     if not columns or (len(text) <= columns and text.isascii()):
         return text
-    from knarr.ctl.lib.wrapping import wrap
-
     return wrap(text, columns)

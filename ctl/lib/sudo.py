@@ -3,6 +3,9 @@
 import os
 import sys
 from typing import TYPE_CHECKING
+lazy import shlex
+lazy import shutil
+lazy from pathlib import Path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -27,10 +30,6 @@ def with_sudo(words: Sequence[str]) -> str:
 
     It uses ctl's absolute path, because a virtual environment is not on root's PATH.
     """
-    import shlex
-    import shutil
-    from pathlib import Path
-
     program = [shutil.which(sys.argv[0]) or sys.argv[0]]
     if program[0].endswith("__main__.py") or not os.access(program[0], os.X_OK):
         program = [sys.executable, "-m", "knarr.ctl"]
@@ -40,6 +39,4 @@ def with_sudo(words: Sequence[str]) -> str:
 
 def as_typed(words: Sequence[str]) -> str:
     """Return a ctl command line to suggest to the user, with sudo if the current command was run with sudo."""
-    import shlex
-
     return shlex.join(["ctl", *words]) if caller() is None else with_sudo(words)

@@ -12,6 +12,7 @@ from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import components
 from knarr.ctl.metrics.targets import scrape_config, targets
+lazy from knarr.ctl.metrics.dashboard import dashboard
 
 TIMEOUT_S = 10.0
 
@@ -28,8 +29,6 @@ def metrics(
         refuse_with("a component", {"--prometheus": prometheus, "--grafana": grafana})
     if grafana:
         refuse_with("--grafana", {"--prometheus": prometheus})
-        from knarr.ctl.metrics.dashboard import dashboard
-
         return cli.echo(json.dumps(dashboard(), indent=2))
     layout = context.layout
     endpoints = [*targets(components(LocalCluster.load(layout)))]

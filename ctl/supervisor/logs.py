@@ -10,6 +10,7 @@ import errno
 import fcntl
 import os
 from contextlib import suppress
+lazy import ctypes
 
 BLOCK_BYTES = 4096
 """The file system block size. fallocate(2) can remove only whole blocks from a file."""
@@ -83,8 +84,6 @@ def _cut_front(log: int, cut: int, end: int) -> None:
         raise OSError(errno.EINVAL, "there is no whole block")
     if end > cut:
         os.pwrite(log, b" " * (end - cut - 1) + b"\n", cut)
-    import ctypes  # imported late: the supervisor rarely needs it, and should stay small
-
     libc = ctypes.CDLL(None, use_errno=True)
     libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
     while libc.fallocate(log, COLLAPSE_RANGE, 0, cut) != 0:

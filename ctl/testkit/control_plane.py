@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+lazy import asyncio
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.directory import create_state_dir
@@ -26,12 +27,25 @@ from knarr.ctl.testkit.options import Options
 from knarr.ctl.testkit.ports import reserve_port
 from knarr.ctl.testkit.rest import RestClient
 from knarr.installation import portable
+lazy from knarr.control.client import Client
+lazy from knarr.control.client.kubeconfig import extension
+lazy from knarr.ctl.client.config import render_config
+lazy from knarr.ctl.local.host.health import is_healthy
+lazy from knarr.ctl.local.host.node_marks import mark_nodes
+lazy from knarr.ctl.local.host.processes import log_tail
+lazy from knarr.ctl.local.state.cluster import LocalCluster
+lazy from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
+lazy from knarr.ctl.local.state.pki import ensure_key, ensure_pki, write_private
+lazy from knarr.ctl.local.upstream import bootstrap
+lazy from knarr.ctl.testkit import hollow
+lazy from knarr.ctl.testkit.snapshots.metadata import read_metadata
+lazy from knarr.ctl.testkit.snapshots.restore import restore_objects
+lazy from knarr.processes.child import Child
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from knarr.ctl.local.state.cluster import LocalCluster
     from knarr.ctl.local.state.components import Component
 
 POLL_S = 0.02
@@ -57,9 +71,6 @@ def control_plane(
     layout.run.mkdir(exist_ok=True)
     is_upstream = bool(options.kubernetes_dir)
     with closing(_Processes(layout, is_cancelled, use_forks=portable.HAS_FORK_SERVER and not is_upstream)) as processes:
-        from knarr.ctl.local.state.cluster import LocalCluster
-        from knarr.ctl.testkit import hollow
-
         ports = {listener: processes.reserve_port(hollow.LOOPBACK) for listener in hollow.LISTENERS}
         settings = hollow.settings(options.nodes, options.kubernetes_dir, options.kubernetes_version)
         cluster = LocalCluster(layout, replace(settings, ports=ports))
@@ -67,11 +78,6 @@ def control_plane(
         store, apiserver, clients = hollow.stages(cluster, options.node_specs)
         (layout.state_dir / hollow.STORE_URL).write_text(f"https://{store.address}")
         if is_upstream:
-            import asyncio
-
-            from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
-            from knarr.ctl.local.upstream import bootstrap
-
             write_kubeconfigs(cluster)
             processes.start_and_wait(store)
             processes.start_and_wait(apiserver)
@@ -140,8 +146,6 @@ class _Processes:
             time.sleep(POLL_S)
 
     def _log_tail(self, name: str) -> str:
-        from knarr.ctl.local.host.processes import log_tail
-
         return "\n".join(log_tail(self._layout.log(name)))
 
 
@@ -164,8 +168,6 @@ def _fork(forks: ForkServer, component: Component, log: Path) -> Iterator[int]:
 @contextmanager
 def _spawn(environment: dict[str, str], component: Component, log: Path) -> Iterator[int]:
     """Run a component as a subprocess during the block, and yield its pid."""
-    from knarr.processes.child import Child
-
     with log.open("ab") as output:
         child = Child(component.argv, stdout=output, stderr=output, env=environment)
     with closing(child):
@@ -174,25 +176,15 @@ def _spawn(environment: dict[str, str], component: Component, log: Path) -> Iter
 
 def _create_state(cluster: LocalCluster, snapshot: str) -> None:
     """Create the keys and certificates, and restore the snapshot if there is one. Raises CtlError, OSError."""
-    from knarr.ctl.local.state.pki import ensure_key, ensure_pki
-
     layout = cluster.layout
     settings = cluster.settings
     if snapshot:
-        from knarr.ctl.testkit.snapshots.metadata import read_metadata
-        from knarr.ctl.testkit.snapshots.restore import restore_objects
-
         restore_objects(Path(snapshot), read_metadata(Path(snapshot)), layout, lambda _: settings)
     ensure_pki(layout.pki, settings)
     ensure_key(layout.signing_key, is_rsa=settings.control_plane.is_upstream)
 
 
 def _mark_nodes(layout: Layout, options: Options) -> None:
-    import asyncio
-
-    from knarr.control.client import Client
-    from knarr.ctl.local.host.node_marks import mark_nodes
-
     async def mark() -> None:
         async with Client.from_config(layout.config) as client:
             await mark_nodes(client, [f"hollow-{index + 1}" for index in range(options.nodes)], options.node_specs)
@@ -201,10 +193,6 @@ def _mark_nodes(layout: Layout, options: Options) -> None:
 
 
 def _write_configs(cluster: LocalCluster) -> None:
-    from knarr.control.client.kubeconfig import extension
-    from knarr.ctl.client.config import render_config
-    from knarr.ctl.local.state.pki import write_private
-
     layout = cluster.layout
     settings = cluster.settings
     tls = layout.admin_tls()
@@ -217,10 +205,6 @@ def _write_configs(cluster: LocalCluster) -> None:
 
 
 def _is_healthy(component: Component, layout: Layout) -> bool:
-    import asyncio
-
-    from knarr.ctl.local.host.health import is_healthy
-
     return asyncio.run(is_healthy(component, layout))
 
 

@@ -18,6 +18,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.testkit.environment import USER_STATE_VARIABLE, cache_bytes_max, docker_variables, user_state_dir
 from knarr.ctl.testkit.keeper import SOCKET, WARNINGS, Keeper
 from knarr.installation import installed, portable
+lazy from knarr.containers.exit_records import read_exits
 
 KILL_TIMEOUT_S = 30.0
 CONTAINERS_MAX = 8
@@ -118,8 +119,6 @@ class DockerRun:
 
     def exited_containers(self, since_ns: int = 0) -> str:
         """Return the last log lines of the containers that have exited since a time, or that have not been removed."""
-        from knarr.containers.exit_records import read_exits
-
         containers = Layout(self._keeper.state_dir).containers
         records = read_exits(self._keeper.state_dir)
         records = [record for record in records if record.finished_ns >= since_ns or (containers / record.id).exists()]

@@ -12,6 +12,7 @@ from pathlib import Path
 from knarr.ctl.client.context import RUNTIME_CHOICES
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.formats.units import parse_size
 
 KUBERNETES_MODULES = tuple(
     f"{package}.config{module}" for package in ("kubernetes", "kubernetes_asyncio") for module in ("", ".kube_config")
@@ -42,8 +43,6 @@ def cache_bytes_max() -> int:
     """Return the limit of the cache for pulled images. 0 means that the cache is off. Raises CtlError."""
     if not (text := os.environ.get(CACHE_SIZE_VARIABLE)):
         return CACHE_BYTES_DEFAULT
-    from knarr.formats.units import parse_size
-
     try:
         return parse_size(text)
     except ValueError as err:

@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.directory import create_state_dir
@@ -42,9 +42,25 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
 from knarr.ctl.testkit.keeper import CHECKED, KEEP, POLL_S, READY, STATE, STOP, WARNINGS
 from knarr.installation import portable
-
-if TYPE_CHECKING:
-    from knarr.ctl.testkit.options import Options
+lazy from knarr.ctl.lab.cluster import Cluster
+lazy from knarr.ctl.local.backup import volume_archives
+lazy from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
+lazy from knarr.ctl.local.state.nodes import nodes
+lazy from knarr.ctl.local.state.resolution import check, node_name_of, resolve_settings
+lazy from knarr.ctl.local.state.settings import Settings
+lazy from knarr.ctl.local.state.settings_file import read_settings, write_settings
+lazy from knarr.ctl.testkit.control_plane import control_plane
+lazy from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
+lazy from knarr.ctl.testkit.on_demand import OnDemandEngine
+lazy from knarr.ctl.testkit.options import Options
+lazy from knarr.ctl.testkit.rest import RestClient
+lazy from knarr.ctl.testkit.snapshots.metadata import read_metadata
+lazy from knarr.ctl.testkit.snapshots.readiness import wait_for
+lazy from knarr.ctl.testkit.snapshots.restore import restore_objects
+lazy from knarr.ctl.testkit.snapshots.verify import verify_snapshot
+lazy from knarr.linux.mount import mount
+lazy from knarr.linux.privileges import NO_CONTAINERS
+lazy from knarr.linux.unmounting import unmount
 
 
 def main(directory: Path, arguments: Mapping[str, Any]) -> None:
@@ -66,8 +82,6 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
             elif "docker_images" in arguments:
                 _serve_docker(stack, directory, Path(arguments["docker_images"]))
             else:
-                from knarr.ctl.testkit.options import Options
-
                 _start(stack, directory, Options(**arguments["options"]), Path(arguments["images"]), is_stopped)
             status.write(READY)
         except (CtlError, OSError) as err:
@@ -82,9 +96,6 @@ def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
     """Mount a tmpfs on the state directory if it is on overlayfs. Do nothing if this process may not mount."""
     if not is_on_overlayfs(state_dir):
         return
-    from knarr.linux.mount import mount
-    from knarr.linux.unmounting import unmount
-
     create_state_dir(state_dir)
     with suppress(PermissionError):  # without the tmpfs, containers use ptrace, which needs no mounts
         mount("knarr-test", str(state_dir), "tmpfs", 0, f"mode={state_dir.stat().st_mode & 0o777:o}")
@@ -93,7 +104,6 @@ def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
 
 def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
     """Serve Docker's API on the socket that was passed as standard input, until ``stack`` is closed."""
-    from knarr.ctl.testkit.on_demand import OnDemandEngine
 
     def warn(text: str) -> None:
         with (directory / WARNINGS).open("a") as file:
@@ -105,12 +115,6 @@ def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
 
 def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is_stopped: Callable[[], bool]) -> None:
     """Start a cluster, which is removed when ``stack`` is closed. Raises CtlError, OSError."""
-    from knarr.ctl.testkit.control_plane import control_plane
-    from knarr.ctl.testkit.rest import RestClient
-    from knarr.ctl.testkit.snapshots.metadata import read_metadata
-    from knarr.ctl.testkit.snapshots.readiness import wait_for
-    from knarr.ctl.testkit.snapshots.verify import verify_snapshot
-
     layout = Layout(directory / STATE)
     warnings: list[str] = []
     options = _check_node_specs(options)
@@ -130,16 +134,12 @@ def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is
 def _remove_adopted(state_dir: Path, machines: int) -> None:
     if not state_dir.exists():  # the test process has already removed the cluster
         return
-    from knarr.ctl.lab.cluster import Cluster
-
     Cluster(state_dir=state_dir, machines=machines).close()
     shutil.rmtree(state_dir, ignore_errors=True)
 
 
 def _check_node_specs(options: Options) -> Options:
     """Validate and normalize the node specs. This runs here because the test process must not import ``control``."""
-    from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
-
     try:
         specs = [normalize(text) for text in options.node_specs]
         check_numbers(specs, options.nodes)
@@ -153,15 +153,6 @@ def _check_node_specs(options: Options) -> Options:
 
 @contextmanager
 def _with_containers(layout: Layout, options: Options, images: Path, warn: Callable[[str], None]) -> Iterator[None]:
-    from knarr.ctl.lab.cluster import Cluster
-    from knarr.ctl.local.state.nodes import nodes
-    from knarr.ctl.local.state.resolution import node_name_of
-    from knarr.ctl.local.state.settings import Settings
-    from knarr.ctl.local.state.settings_file import read_settings
-    from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
-    from knarr.ctl.testkit.snapshots.metadata import read_metadata
-    from knarr.linux.privileges import NO_CONTAINERS
-
     create_state_dir(layout.state_dir)
     layout.lock.touch()  # marks the directory as knarr's
     layout.logs.mkdir(mode=0o700)
@@ -196,12 +187,6 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
 
 def _restore(layout: Layout, options: Options) -> list[str]:
     """Create a stopped cluster from the snapshot, with address ranges that are free on this host. Returns warnings."""
-    from knarr.ctl.local.backup import volume_archives
-    from knarr.ctl.local.state.resolution import check, resolve_settings
-    from knarr.ctl.local.state.settings import Settings
-    from knarr.ctl.local.state.settings_file import write_settings
-    from knarr.ctl.testkit.snapshots.metadata import read_metadata
-    from knarr.ctl.testkit.snapshots.restore import restore_objects
 
     def choose(original: Settings) -> Settings:
         fresh = resolve_settings(layout)

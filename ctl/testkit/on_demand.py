@@ -18,6 +18,13 @@ from pathlib import Path
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.local.state.layout import Layout
+lazy from knarr.containers import exit_records
+lazy from knarr.ctl.local.host.rootless import isolation
+lazy from knarr.ctl.local.host.rootless.namespaces import inside
+lazy from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
+lazy from knarr.ctl.local.state.directory import create_state_dir
+lazy from knarr.ctl.local.state.own_disk import check_own_disk
+lazy from knarr.ctl.testkit.images import add_user_images
 
 CHUNK_BYTES = 1 << 16
 _PROBE = re.compile(rb"(GET|HEAD) (/v[\d.]+)?/(info|_ping)[ ?]")
@@ -79,14 +86,6 @@ def start_runtime(layout: Layout, images: Path) -> None:
 
     This enters the runtime's namespaces, so it runs in a process of its own.
     """
-    from knarr.containers import exit_records
-    from knarr.ctl.local.host.rootless import isolation
-    from knarr.ctl.local.host.rootless.namespaces import inside
-    from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
-    from knarr.ctl.local.state.directory import create_state_dir
-    from knarr.ctl.local.state.own_disk import check_own_disk
-    from knarr.ctl.testkit.images import add_user_images
-
     if not layout.settings.exists():  # otherwise a test has run 'ctl up'
         check_own_disk(layout.state_dir.parent, "TMPDIR")
         create_state_dir(layout.state_dir)

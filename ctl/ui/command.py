@@ -3,6 +3,9 @@
 import os
 from collections.abc import Mapping
 from urllib.parse import urlencode, urlsplit
+lazy import asyncio
+lazy import subprocess
+lazy import webbrowser
 
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.client import Client
@@ -17,6 +20,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.installation.portable import LINUX, boot_id
 from knarr.linux.host_access import is_localhost_exported
 from knarr.protos.knarr.cluster_pb2 import OpenPageResponse
+lazy from knarr.ctl.ui.live import show
+lazy from knarr.ctl.ui.relay import serving
 
 POWERSHELL_S = 20
 
@@ -39,8 +44,6 @@ async def ui(
     namespace = "" if all_namespaces else context.namespace or ""
     layout = Layout(state_dir) if (state_dir := local_state_dir(context)) else None
     if text:
-        from knarr.ctl.ui.live import show
-
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
     flags, host_flags = pinned_flags(context)
     settings = {"namespace": namespace, "flags": flags, "hostFlags": host_flags}
@@ -58,10 +61,6 @@ async def ui(
 
 
 async def _serve(context: Context, layout: Layout | None, settings: Mapping[str, str], opens: bool) -> None:
-    import asyncio
-
-    from knarr.ctl.ui.relay import serving
-
     async with serving(context, layout) as invite:
 
         async def open_page(owner: int | None) -> OpenPageResponse:
@@ -136,8 +135,6 @@ def _open_in_windows(address: str) -> bool:
 
     The address is passed to PowerShell on standard input, because other users could see a command line.
     """
-    import subprocess
-
     command = ["powershell.exe", "-NoProfile", "-NonInteractive", "-Command", "Start-Process ([Console]::ReadLine())"]
     try:
         subprocess.run(command, input=f"{address}\n".encode(), capture_output=True, timeout=POWERSHELL_S, check=True)
@@ -147,8 +144,6 @@ def _open_in_windows(address: str) -> bool:
 
 
 def _open(address: str) -> bool:
-    import webbrowser
-
     try:
         return webbrowser.open(address)
     except webbrowser.Error, OSError:

@@ -9,6 +9,8 @@ from knarr.ctl.client.urls.model import Url
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.ctl.url.compose_services import compose_urls
+lazy from knarr.ctl.url.dev_names import https_urls
 
 
 @cli.command()
@@ -31,8 +33,6 @@ def url(
     """
     timeout_s = parse_duration(timeout)
     if https:
-        from knarr.ctl.url.dev_names import https_urls
-
         subject = "/".join(words)
         secure_urls = run_blocking(https_urls(context, subject, every, timeout_s))
         return cli.echo("\n".join(secure_urls))
@@ -49,8 +49,6 @@ def _compose_urls(context: Context, words: Sequence[str], every: bool, timeout_s
     # Without this check for containers, the lookup would start an engine that is not in use.
     if kind not in ("", "service", "services", "svc") or not _has_containers(context):
         return []
-    from knarr.ctl.url.compose_services import compose_urls
-
     return run_blocking(compose_urls(context, name, every, timeout_s))
 
 

@@ -3,6 +3,7 @@
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.examples import examples_dir
 
 
 @cli.command()
@@ -20,8 +21,6 @@ def example(
         ctl apply -f "$(ctl example learn/claim.yaml)"
         cp -r "$(ctl example shop)" shop
     """
-    from knarr.ctl.lib.examples import examples_dir
-
     root = examples_dir()
     names = sorted(path.name for path in root.iterdir() if path.is_dir() and path.name[0] not in "._")
     if lists:

@@ -1,9 +1,13 @@
 """``ctl version``: prints the versions of ctl and of the server."""
 
 from typing import TYPE_CHECKING
+lazy import json
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.control.commands.output import to_yaml
+lazy from knarr.installation.release import release
+lazy from knarr.rpc.blocking_client import run_blocking
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.cluster_pb2 import VersionResponse
@@ -16,8 +20,6 @@ def version(
     output_format: str | None = cli.option("-o", "--output", type=cli.choice("json", "yaml"), help="Output format."),
 ) -> None:
     """Print the client and server versions."""
-    from knarr.installation.release import release
-
     client = f"v{release()}"
     response = None
     if not output_format:
@@ -54,17 +56,11 @@ def _parts(version: str) -> dict[str, str]:
 
 def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
     if output_format == "yaml":
-        from knarr.control.commands.output import to_yaml
-
         return cli.echo(to_yaml(versions), nl=False)
-    import json
-
     cli.echo(json.dumps(versions, indent=2))
 
 
 def _server_version(context: Context) -> VersionResponse:
-    from knarr.rpc.blocking_client import run_blocking
-
     async def request() -> VersionResponse:
         async with context.client(blocking=True) as client:
             return await client.version()

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from knarr.concurrency.unraised import log_unraised
+lazy from knarr.concurrency.stacks import format_tasks, format_threads
 
 log = logging.getLogger(__name__)
 
@@ -111,8 +112,6 @@ async def wait_until_stopped(tasks: Collection[asyncio.Future[Any]]) -> None:
 
 def _give_up(stuck: Collection[asyncio.Future[Any]]) -> None:
     """Log the stuck tasks' stacks, and call the ``when_stuck`` handlers. If none exits, cancel the tasks again."""
-    from knarr.concurrency.stacks import format_tasks, format_threads
-
     # The task that is at fault may be several levels below those that were canceled here.
     involved = [task for task in asyncio.all_tasks() if task.cancelling() or task in stuck]
     log.error("canceled tasks did not stop in time\n%s%s", format_tasks(involved), format_threads())

@@ -5,6 +5,7 @@ never jumps, so a delay that was computed from the wall clock is wrong after a j
 """
 
 import time
+lazy import asyncio
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,8 +43,6 @@ class JumpDetector:
 
 async def sleep(seconds: float) -> None:
     """Like ``asyncio.sleep``, but return early if the clock jumps."""
-    import asyncio  # imported lazily: the supervisor imports this module and must stay small
-
     detector = JumpDetector()
     deadline = time.monotonic() + seconds
     while (remaining_s := deadline - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists

@@ -5,6 +5,9 @@ Names follow the grammar of distribution/reference, ``[host[:port]/]path[:tag][@
 module is pure (it does no I/O).
 """
 
+lazy import binascii
+lazy from difflib import SequenceMatcher
+
 DOCKER_HUB = "docker.io"
 HUB_API_HOST = "registry-1.docker.io"
 HUB_LOGIN_KEY = "https://index.docker.io/v1/"
@@ -63,7 +66,6 @@ def familiar(name: str) -> str:
 
 def similar_image(name: str, existing: list[str]) -> str:
     """Return the existing image name that was probably meant by ``name``, or "" if there is none or ``name`` exists."""
-    from difflib import SequenceMatcher
 
     def is_similar(other: str) -> bool:
         typed, base = base_name(name), base_name(other)
@@ -80,8 +82,6 @@ def similar_image(name: str, existing: list[str]) -> str:
 
 def encode_auth(username: str, password: str) -> str:
     """Encode credentials as base64 for the ``auth`` field in Docker's config.json."""
-    import binascii
-
     return binascii.b2a_base64(f"{username}:{password}".encode(), newline=False).decode()
 
 
@@ -90,8 +90,6 @@ def decode_auth(auth: str, strict: bool = False) -> tuple[str, str]:
 
     If ``strict`` is set, non-base64 characters and invalid UTF-8 are errors too.
     """
-    import binascii
-
     text = binascii.a2b_base64(auth.strip(), strict_mode=strict).decode(errors="strict" if strict else "replace")
     username, _, password = text.partition(":")
     return username, password.rstrip("\0")

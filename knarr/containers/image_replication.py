@@ -4,10 +4,12 @@ These functions make blocking calls (``rpc/blocking_client.py``), so a server mu
 """
 
 import os
+lazy import tempfile
 
 from knarr.protos.knarr import images_plain_pb2
 from knarr.rpc.blocking_client import CallFailed, Service
 from knarr.rpc.lite_protobuf import load_protos
+lazy from knarr.containers import containerd
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,8 +45,6 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
 
     Raises CallFailed if they cannot be read, and OSError if one of ``others`` fails to load them.
     """
-    import tempfile
-
     with tempfile.TemporaryFile() as archive:
         with Service(endpoint, IMAGES.services["Images"]) as source:
             async for chunk in source.Save(IMAGES.SaveRequest(images=names)):
@@ -64,8 +64,6 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
 async def load_archive(endpoint: str, archive: IO[bytes]) -> None:
     """Load the images of an archive into a runtime. Raises CallFailed, OSError."""
     if not is_knarr_runtime(endpoint):
-        from knarr.containers import containerd
-
         containerd.load(endpoint, archive)
         return
     with Service(endpoint, IMAGES.services["Images"]) as target:

@@ -12,10 +12,15 @@ import socket
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
+lazy from http.client import HTTPConnection, HTTPException
+
+lazy from google.protobuf import text_format
 
 from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.linux import procfs
 from knarr.linux.port_holder import WILDCARDS, Holder, find_holder
+lazy from knarr.protos.cri import runtime_pb2 as cri
+lazy from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 
 TIMEOUT_S = 3.0
 PROTOCOLS: dict[int, str] = {socket.IPPROTO_TCP: "TCP", socket.IPPROTO_UDP: "UDP", 132: "SCTP"}
@@ -71,10 +76,6 @@ def describe_container(name: str, labels: Mapping[str, str]) -> Holder:
 
 def find_pod(endpoint: str, protocol: int, address: str, port: int) -> Holder | None:
     """Return the pod that has a host port on the runtime at ``endpoint``, or None if none is found."""
-    from google.protobuf import text_format
-
-    from knarr.protos.cri import runtime_pb2 as cri
-    from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 
     async def search(runtime: Service) -> Holder | None:
         listed = await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=TIMEOUT_S)
@@ -99,8 +100,6 @@ def find_pod(endpoint: str, protocol: int, address: str, port: int) -> Holder | 
 
 def _find_container(endpoint: str, protocol: int, address: str, port: int) -> Holder | None:
     """Ask the Docker engine beside a runtime. Raises OSError and ValueError."""
-    from http.client import HTTPConnection, HTTPException
-
     with suppress(HTTPException), closing(HTTPConnection("docker")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(TIMEOUT_S)

@@ -12,6 +12,9 @@ Pod supervisors import this module, so it avoids loading ``typing`` and ``pathli
 """
 
 import json
+lazy import http.client
+lazy import ssl
+lazy from urllib.parse import quote, urlsplit
 
 from knarr.concurrency.timeouts import POLL_S_MAX
 from knarr.linux import procfs
@@ -73,10 +76,6 @@ def send_request(hook: PreStop, timeout_s: float, locate: Callable[[str, int], t
 
     ``locate`` returns the real address for a host and a port. As in the kubelet, TLS certificates are not verified.
     """
-    import http.client
-    import ssl
-    from urllib.parse import quote, urlsplit
-
     timeout_s = min(timeout_s, POLL_S_MAX)
     try:
         url = urlsplit(hook["url"])

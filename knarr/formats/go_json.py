@@ -14,6 +14,7 @@ import json
 import re
 from functools import cache
 from types import UnionType
+lazy from typing import Annotated, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from knarr.formats.text import to_unicode
 
@@ -70,8 +71,6 @@ class NoAction:
 @cache
 def schema_of(hint: object) -> Any:
     """Convert a type annotation, such as a TypedDict, to a schema for decoding JSON."""
-    from typing import Annotated, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
-
     origin = get_origin(hint)
     args = get_args(hint)
     if is_typeddict(hint):

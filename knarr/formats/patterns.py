@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
+lazy import re2
+
 from knarr.concurrency.cpu_budget import ITEMS_IN_LOOP, check_budget
 from knarr.formats.text import to_unicode
 
@@ -62,8 +64,6 @@ def compile_set(expressions: Iterable[str]) -> Callable[[str], Sequence[int]]:
 
     It reads the text once, however many expressions there are. Raises PatternError.
     """
-    import re2
-
     options = re2.Options()
     options.log_errors = False
     options.max_mem = _SET_BYTES_MAX
@@ -81,8 +81,6 @@ def compile_set(expressions: Iterable[str]) -> Callable[[str], Sequence[int]]:
 def _compile(pattern: str) -> Any:
     """Return the compiled pattern, or an error message."""
     check_budget(items=100)
-    import re2
-
     if len(pattern) > LENGTH_MAX or pattern.lower().count("\\p") > UNICODE_CLASSES_MAX:
         return f"pattern too large: at most {LENGTH_MAX} characters and {UNICODE_CLASSES_MAX} Unicode classes"
     if "\\C" in re.findall(r"(?s)\\Q.*?(?:\\E|\Z)|\\.", pattern):  # RE2 would match a single byte

@@ -7,11 +7,19 @@ fast, this module imports only what the interpreter has already loaded.
 # ruff: noqa: PTH115, PTH208 -- pathlib takes long to load
 
 import os
+import stat
 import sys
 import time
+lazy import _socket
+lazy import fcntl
+lazy import select
+lazy import tempfile
+lazy import termios
+lazy from subprocess import DEVNULL, call
 
 from knarr.linux import procfs
 from knarr.linux.constants import CLOCK_BOOTTIME, POLLRDHUP, TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL
+lazy from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -94,8 +102,6 @@ def sync_data(fd: int) -> None:
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
     """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
     if LINUX:
-        from knarr.linux import compat
-
         return compat.pwrite_durably(fd, data, offset)
     written = os.pwrite(fd, data, offset)
     sync_data(fd)
@@ -113,13 +119,9 @@ def extend_file(fd: int, old_size: int, new_size: int) -> None:
 def private_file(content: bytes) -> str:
     """Return the path of a new file that other users cannot read. It vanishes when this process exits or is killed."""
     if LINUX:
-        from knarr.linux import compat
-
         fd = compat.memfd_create("credentials")
         path = f"/proc/self/fd/{fd}"
     else:
-        import tempfile
-
         # An unlinked file would not work, because on macOS all readers of /dev/fd/N share one offset.
         fd, path = tempfile.mkstemp(prefix="knarr-credentials-")
         _remove_after_exit(path)
@@ -134,8 +136,6 @@ def _remove_after_exit(path: str) -> None:
     The shell waits for EOF on a pipe that this process keeps open. ``atexit`` would not work, because ``ctl`` skips
     exit handlers.
     """
-    from subprocess import DEVNULL, call
-
     reader, _ = os.pipe()
     argv = ["/bin/sh", "-c", _REMOVE_AT_EOF, path]
     call(argv, stdin=reader, stdout=DEVNULL, stderr=DEVNULL, env={"PATH": os.defpath}, start_new_session=True)
@@ -144,8 +144,6 @@ def _remove_after_exit(path: str) -> None:
 
 def can_poll(fd: int) -> bool:
     """Return False if ``fd`` cannot be polled outside Linux, where kqueue rejects /dev/null and misses EOF on files."""
-    import stat
-
     return LINUX or os.isatty(fd) or stat.S_IFMT(os.fstat(fd).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
 
 
@@ -153,16 +151,12 @@ def keepalive_options(idle_s: int, interval_s: int, probes: int) -> dict[int, in
     """Return the TCP socket options for these keep-alive settings, omitting any that the system does not support."""
     if LINUX:
         return {TCP_KEEPIDLE: idle_s, TCP_KEEPINTVL: interval_s, TCP_KEEPCNT: probes}
-    import _socket
-
     values = {"TCP_KEEPALIVE": idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": probes}
     return {getattr(_socket, name): value for name, value in values.items() if hasattr(_socket, name)}
 
 
 def has_peer_closed(fd: int) -> bool:
     """Whether the peer of a socket has closed it, even if there is unread input."""
-    import select
-
     poll = select.poll()
     poll.register(fd, POLLRDHUP if LINUX else select.POLLHUP)
     return bool(poll.poll(0))
@@ -170,10 +164,6 @@ def has_peer_closed(fd: int) -> bool:
 
 def unsent_bytes(sock: TransportSocket) -> int:
     """Return the number of bytes that the TCP peer has not acknowledged, or 0 if the system does not report it."""
-    import _socket
-    import fcntl
-    import termios
-
     if LINUX:
         return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     try:

@@ -4,6 +4,8 @@ import re
 import time
 from contextlib import suppress
 from pathlib import Path
+lazy import subprocess
+lazy from importlib import metadata
 
 VERSION = "0.11.0"
 """The version of knarr. Each release increments the minor version, and docs/upgrading.md is ordered by it."""
@@ -31,8 +33,6 @@ def package_version(home: Path = HOME) -> str:
 
     It sorts below the plain version of the release, which comes from a PKG-INFO file that ``make dist`` writes.
     """
-    import subprocess
-
     commit = ARCHIVED
     with suppress(OSError, subprocess.CalledProcessError):
         if (home / "PKG-INFO").exists():  # a source distribution
@@ -65,8 +65,6 @@ def _checkout_commit(home: Path) -> str:
 
 def _installed_commit() -> str:
     """Return the commit from which the installed package was built, or an empty string if it is unknown."""
-    from importlib import metadata
-
     try:
         commit = metadata.version("knarr").partition("+")[2]
     except metadata.PackageNotFoundError:

@@ -8,6 +8,11 @@ commands fast, ctypes is imported only at the first call. All functions raise OS
 import errno
 import os
 import sys
+lazy import ctypes
+
+lazy from knarr.linux import polled_pidfd
+lazy from knarr.linux.constants import O_PATH
+lazy from knarr.linux.libc import syscall
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,8 +38,6 @@ that error instead of checking the flag.
 
 
 def _syscall(name: str, *args: object) -> int:
-    from knarr.linux.libc import syscall
-
     return syscall(name, *args)
 
 
@@ -45,8 +48,6 @@ def pidfd_open(pid: int) -> int:
     except OSError as err:
         if err.errno != errno.ENOSYS:
             raise
-    from knarr.linux import polled_pidfd
-
     return polled_pidfd.open_pipe(pid)
 
 
@@ -57,8 +58,6 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
     except OSError as err:
         if err.errno != errno.ENOSYS:
             raise
-        from knarr.linux import polled_pidfd
-
         polled_pidfd.send_signal(pidfd, number)
 
 
@@ -67,8 +66,6 @@ def open_directory(path: str | os.PathLike[str], dir_fd: int | None = None) -> i
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
     if not IS_GVISOR:
         return os.open(path, flags, dir_fd=dir_fd)
-    from knarr.linux.constants import O_PATH
-
     handle = os.open(path, flags | O_PATH, dir_fd=dir_fd)  # without O_PATH, gVisor follows the link despite O_NOFOLLOW
     try:
         return os.open(f"/proc/self/fd/{handle}", os.O_RDONLY)
@@ -83,8 +80,6 @@ def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
 
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
     """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
-    import ctypes
-
     iovec = (ctypes.c_char_p * 2)(bytes(data), ctypes.c_char_p(len(data)))  # struct iovec: an address and a length
     return _syscall("pwritev2", fd, iovec, 1, offset, 0, RWF_DSYNC)
 
@@ -93,8 +88,6 @@ def spawn_session(
     argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int] = ()
 ) -> int:
     """Start a program in a new session with posix_spawn, and return its pid."""
-    import ctypes
-
     libc = ctypes.CDLL(None)
 
     def call(name: str, *args: object) -> None:

@@ -7,6 +7,7 @@ import stat
 
 from knarr.linux.constants import AT_FDCWD, O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS
 from knarr.linux.libc import syscall
+lazy from knarr.linux import path_walk
 
 _SAFE = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS
 
@@ -39,8 +40,6 @@ def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SA
         except OSError as err:
             if err.errno != errno.ENOSYS:
                 raise
-        from knarr.linux import path_walk
-
         return path_walk.open_path(dirfd, path, flags, mode, resolve)
 
 

@@ -14,11 +14,15 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
+lazy from urllib.error import HTTPError, URLError
+lazy from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
+
+lazy from knarr.formats.redaction import redact
+lazy from knarr.rpc.tls import default_context
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from http.client import HTTPResponse
-    from urllib.request import Request
 
 _PORTS = {"http": 80, "https": 443}
 _SEPARATORS = re.compile(r"[\s,;]+")
@@ -93,12 +97,6 @@ def open_url(request: Request | str, timeout_s: float) -> HTTPResponse:
 
     Raises OSError, ValueError or HTTPException. Their messages do not include the credentials.
     """
-    from urllib.error import HTTPError, URLError
-    from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
-
-    from knarr.formats.redaction import redact
-    from knarr.rpc.tls import default_context
-
     secrets: list[str] = []
 
     class Proxies(BaseHandler):

@@ -17,12 +17,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+lazy import uvloop
+
 from knarr.concurrency.cancellation import current_task, when_stuck
 from knarr.concurrency.tasks import TaskSet, expected_errors
 from knarr.formats.redaction import redact
 from knarr.installation import portable
 from knarr.processes import watchdog
 from knarr.storage import full_disk
+lazy from knarr.installation.release import release
 
 log = logging.getLogger("knarr")
 
@@ -55,8 +58,6 @@ class _Version(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         """Print knarr's version, and exit."""
-        from knarr.installation.release import release
-
         print("knarr", release())
         parser.exit()
 
@@ -137,8 +138,6 @@ def run(service: Coroutine[Any, Any, None]) -> None:
     Exits with 0 after SIGTERM or SIGINT. Exits with 1 and one line on stderr when the service fails to start, fails
     later, or is stuck (see ``watchdog.py``).
     """
-    import uvloop
-
     raise_open_file_limit()  # a login or systemd allows only 1,024
     on_stuck = partial(_exit_at_once, "canceled tasks did not stop in time")
     try:

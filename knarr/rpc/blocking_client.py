@@ -7,6 +7,10 @@ so its ``await`` never suspends, and :func:`run_blocking` runs such functions wi
 
 import sys
 from _warnings import warn  # the module warnings takes time to load
+lazy from binascii import a2b_base64
+lazy from urllib.parse import unquote
+
+lazy from google.protobuf.message_factory import GetMessageClass
 
 from knarr.rpc.blocking_connection import Connection, Unprocessed
 from knarr.rpc.lite_protobuf import Method
@@ -69,8 +73,6 @@ def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
 
 def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
     """Return the methods of a service by name, from the descriptor in its generated code."""
-    from google.protobuf.message_factory import GetMessageClass
-
     return {
         method.name: Method(
             f"/{service.full_name}/{method.name}",
@@ -191,9 +193,6 @@ def _check(trailers: Mapping[str, str]) -> None:
     """Raise CallFailed unless the trailers have the status OK."""
     status = trailers.get("grpc-status", "2")
     if status != "0":
-        from binascii import a2b_base64
-        from urllib.parse import unquote
-
         code = CODES[int(status)] if status.isdigit() and int(status) < len(CODES) else "UNKNOWN"
         metadata = {name: a2b_base64(f"{text}==") if name.endswith("-bin") else text for name, text in trailers.items()}
         raise CallFailed(code, unquote(trailers.get("grpc-message", "")), metadata)

@@ -7,6 +7,7 @@ Source: RFC 9113 (HTTP/2) and gRPC's "gRPC over HTTP2".
 
 import _socket  # not socket, whose enumerations take longer to load than a call takes
 import time
+lazy from select import POLLIN, poll
 
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.installation.portable import keepalive_options
@@ -122,8 +123,6 @@ class Connection(Events):
 
     def can_reuse(self) -> bool:
         """Return whether another call may use the connection. Unread input rules this out, since it may be a GOAWAY."""
-        from select import POLLIN, poll  # select() fails for descriptors from 1024 on
-
         poller = poll()
         poller.register(self._socket, POLLIN)
         return self._is_reusable and not poller.poll(0)

@@ -15,10 +15,13 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from aiohttp import web
+lazy from aiohttp import web
+
+lazy from knarr.rpc.malformed_http import reject_malformed
+lazy from knarr.rpc.x509.certificate import read_bundle
+lazy from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
 
 
 class ClientChain:
@@ -41,9 +44,6 @@ class ClientChain:
         """Return the reason why the chain is untrusted at ``now_s``, or an empty string if it is trusted."""
         if self._start_s <= now_s <= self._end_s and bundle == self._bundle:
             return ""
-        from knarr.rpc.x509.certificate import read_bundle  # imported here: most servers never get this far
-        from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
-
         try:
             chain = verify(self.presented, read_bundle(bundle), datetime.fromtimestamp(now_s, UTC), CLIENT_AUTH)
         except UntrustedError as err:
@@ -81,10 +81,6 @@ def guard_http(server: web.Server, unauthorized: Callable[[str], web.Response] |
 
     ``unauthorized`` builds the response from the reason. The default is a plain-text 401.
     """
-    from aiohttp import web
-
-    from knarr.rpc.malformed_http import reject_malformed
-
     reject_malformed(server)
     handler = server.request_handler
 

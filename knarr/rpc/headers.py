@@ -7,6 +7,8 @@ decoding, because that import takes longer than a call.
 Source: RFC 7541 (HPACK), sections 5 and 6.
 """
 
+lazy from hpack.huffman_table import decode_huffman
+
 from knarr.rpc.http2.frames import hpack_integer
 
 TYPE_CHECKING = False
@@ -50,8 +52,6 @@ def _read_text(block: bytes, offset: int) -> tuple[str, int]:
     size, offset = _read_number(block, offset, 7)
     data = block[offset : offset + size]
     if compressed:
-        from hpack.huffman_table import decode_huffman
-
         data = decode_huffman(data)
     return data.decode("utf-8", "replace"), offset + size
 

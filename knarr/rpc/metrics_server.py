@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 import grpc
+lazy from aiohttp import web
 
 from knarr.processes.metrics import Text
 from knarr.rpc.serving import shared_server
@@ -11,7 +12,6 @@ from knarr.rpc.serving import shared_server
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from aiohttp import web
     from google.protobuf.descriptor import MethodDescriptor
 
     from knarr.rpc import http2
@@ -45,8 +45,6 @@ def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | Non
     """
 
     def load() -> Callable[[], web.Server]:
-        from aiohttp import web
-
         async def respond(request: web.BaseRequest) -> web.Response:
             if request.path != "/metrics":
                 return web.Response(status=404, text="404 page not found: only /metrics is served\n")

@@ -18,17 +18,19 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import grpc
+lazy from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+lazy from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from knarr.processes.process import DRAIN_S, add_flags, configure_logging, require_root, run
 from knarr.rpc.reloading_channel import ReloadingChannel
 from knarr.rpc.targets import SocketAlias, target_of
 from knarr.rpc.tls import TLS
+lazy from knarr.rpc.health import HealthService
+lazy from knarr.rpc.http2 import Server
+lazy from knarr.rpc.shared_port import SharedServer
 
 if TYPE_CHECKING:
-    from grpc_health.v1 import health
-
-    from knarr.rpc.http2 import Server
-    from knarr.rpc.shared_port import Load, SharedServer
+    from knarr.rpc.shared_port import Load
 
 __all__ = [
     "DRAIN_S",
@@ -150,8 +152,6 @@ def open_channel(
 
 def new_server() -> Server:
     """Create a gRPC server with knarr's standard message size limit and keepalive settings."""
-    from knarr.rpc.http2 import Server  # imported here: clients do not need it and should start fast
-
     return Server(RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
 
 
@@ -160,8 +160,6 @@ def shared_server(load: Load) -> SharedServer:
 
     ``load`` sets up the HTTP/1 server on first use.
     """
-    from knarr.rpc.shared_port import SharedServer
-
     return SharedServer(load, RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
 
 
@@ -181,8 +179,6 @@ class Reflection(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no t
         return self._handlers.get(details.method)
 
     def _load(self) -> dict[str, grpc.RpcMethodHandler]:
-        from grpc_reflection.v1alpha import reflection, reflection_pb2
-
         handler = grpc.stream_stream_rpc_method_handler(
             reflection.aio.ReflectionServicer(self._services).ServerReflectionInfo,
             request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
@@ -209,11 +205,6 @@ async def running(
     This adds health checking and reflection for ``services``. ``tls`` applies to the ``listen`` addresses, except for
     Unix sockets. The ``insecure`` addresses always use plaintext. Running calls get ``drain_s`` seconds to finish.
     """
-    # Imported here: clients do not need them and should start fast.
-    from grpc_health.v1 import health, health_pb2, health_pb2_grpc
-
-    from knarr.rpc.health import HealthService
-
     health_servicer = HealthService()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     server.add_generic_rpc_handlers([Reflection([*services, health.SERVICE_NAME, REFLECTION])])

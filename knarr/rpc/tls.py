@@ -11,6 +11,11 @@ lazy import ssl
 
 lazy import grpc
 
+lazy from knarr.rpc.client_ca_names import announce_client_cas
+lazy from knarr.rpc.server_context import ReloadingServerContext
+lazy from knarr.rpc.x509.client_certificates import verify_clients
+lazy from knarr.rpc.x509.client_context import ClientContext
+
 
 @dataclass(frozen=True)
 class TLS:
@@ -28,24 +33,16 @@ class TLS:
 
     def server_credentials(self) -> ssl.SSLContext:
         """Return a server TLS context that reloads the files when they change. Raises OSError for an unusable file."""
-        from knarr.rpc.server_context import ReloadingServerContext
-
         return ReloadingServerContext(self._configure_server, self.written_at, self.ca if self.mutual else None)
 
     def _configure_server(self, context: ssl.SSLContext) -> None:
-        import ssl
-
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.load_cert_chain(self.cert, self.key)
         if self.mutual:
-            from knarr.rpc.client_ca_names import announce_client_cas
-
             context.verify_mode = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
             context.load_verify_locations(self.ca)
             announce_client_cas(context, self.ca)
         if self.mutual and self.go_rules:
-            from knarr.rpc.x509.client_certificates import verify_clients
-
             verify_clients(context, self.ca.read_bytes())
 
     def written_at(self) -> list[int]:
@@ -57,8 +54,6 @@ class TLS:
 
         Raises OSError for an unusable file.
         """
-        import ssl
-
         for path in (self.ca, self.cert, self.key):
             path.open("rb").close()  # ssl's error would not name the missing file
         context = _empty_context() if self.go_rules else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -75,8 +70,6 @@ class TLS:
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
         """Return client credentials for a grpcio channel."""
-        import grpc  # imported here: clients without grpcio should start fast
-
         return grpc.ssl_channel_credentials(self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes())
 
 
@@ -94,8 +87,6 @@ def default_context(cafile: str | Path | None = None, cadata: str | None = None)
 
 
 def _empty_context() -> ssl.SSLContext:
-    from knarr.rpc.x509.client_context import ClientContext  # imported here: most commands do not need it
-
     return ClientContext()
 
 

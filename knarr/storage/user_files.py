@@ -5,6 +5,7 @@ Errors are OSErrors, so callers report a file that is too large like any other t
 
 import os
 import stat
+from errno import EFBIG
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,8 +32,6 @@ def read_stream(file: IO[bytes], name: str, size_max: int = BYTES_MAX) -> bytes:
     """Read the rest of a stream. Raises OSError, or FileTooLarge for ``name`` if it exceeds ``size_max``."""
     data = file.read(size_max + 1)
     if len(data) > size_max:
-        from errno import EFBIG
-
         raise FileTooLarge(EFBIG, f"it is larger than {size_max / 2**20:g} MiB: check that it is the right file", name)
     return data
 

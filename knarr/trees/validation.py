@@ -1,6 +1,7 @@
 """Validates the headers of untrusted tar entries."""
 
 import os
+lazy from decimal import Decimal, InvalidOperation
 
 from knarr.trees.entry import BadArchive
 from knarr.trees.tree import Rel, resolve, split
@@ -48,8 +49,6 @@ def ns_of(seconds: int | str) -> int:
     integer, _, fraction = seconds.partition(".")
     if integer.isascii() and integer.isdecimal() and len(integer) <= 10 and (not fraction or fraction.isdecimal()):
         return int(integer) * 1_000_000_000 + int((fraction + "000000000")[:9])
-    from decimal import Decimal, InvalidOperation  # imported only for unusual notations
-
     try:
         return int(min(max(Decimal(seconds), Decimal(_MTIME_S_MIN)), Decimal(_MTIME_S_MAX)) * 1_000_000_000)
     except InvalidOperation, ValueError, OverflowError:

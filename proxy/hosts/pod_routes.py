@@ -16,15 +16,14 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+
+lazy from pyroute2 import IPRoute
+lazy from pyroute2.netlink.exceptions import NetlinkError
 
 from knarr.linux.constants import RTPROT_PODS
 from knarr.network import tunnels
 from knarr.proxy.hosts import routes
 from knarr.proxy.hosts.wireguard import Key, Tunnel, mtu_towards, own_address, peers_of
-
-if TYPE_CHECKING:
-    from pyroute2 import IPRoute
 
 log = logging.getLogger(__name__)
 
@@ -82,8 +81,6 @@ class PodRoutes:
         has_tunnel = any(name in (self._device, self._encrypted) for _, name in socket.if_nameindex())
         if not (others or has_tunnel or any(route.protocol == RTPROT_PODS for route in present)):
             return True
-        from pyroute2 import IPRoute  # imported late, which saves 12 MiB in a single-host cluster
-
         before, self._failures = self._failures, {}
         with IPRoute() as kernel:
             with self._recording_failure("tunnel"):
@@ -101,8 +98,6 @@ class PodRoutes:
     @contextmanager
     def _recording_failure(self, subject: str) -> Iterator[None]:
         """Record a kernel error and continue, so that one failed route does not affect the other hosts."""
-        from pyroute2.netlink.exceptions import NetlinkError
-
         try:
             yield
         except (NetlinkError, OSError) as err:

@@ -12,6 +12,8 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+lazy from pyroute2 import WireGuard
+
 if TYPE_CHECKING:
     from pyroute2 import IPRoute
 
@@ -87,8 +89,6 @@ class Tunnel:
         return index
 
     def _match_peers(self, desired: dict[str, Peer]) -> None:
-        from pyroute2 import WireGuard
-
         with WireGuard() as wireguard:
             if not self._peers:
                 key = self._key.file.read_text().strip()

@@ -12,6 +12,7 @@ from knarr.control.api.networking import hostnames
 from knarr.linux import compat
 from knarr.network.local_domains import is_local_name
 from knarr.proxy.ingress.issuer import Issuer
+lazy from knarr.network.local_ca import default_certificate
 
 log = logging.getLogger("knarr.proxy.ingress")
 
@@ -79,8 +80,6 @@ class Certificates:
 
 @cache
 def _self_signed_context() -> ssl.SSLContext | None:
-    from knarr.network.local_ca import default_certificate
-
     return _load(default_certificate(), "")
 
 

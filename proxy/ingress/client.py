@@ -31,6 +31,7 @@ from knarr.proxy.ingress.messages import (
 )
 from knarr.proxy.ingress.state import Listener, ServerState
 from knarr.proxy.userspace.sockets import keep_alive
+lazy from knarr.proxy.ingress.http2_client import ClientSession
 
 HEAD_BYTES_MAX = 64 << 10
 """The maximum size of a request's headers and request line."""
@@ -120,8 +121,6 @@ class ClientConnection(asyncio.Protocol):
         if len(data) < len(PREFACE):
             self._preface = data
             return
-        from knarr.proxy.ingress.http2_client import ClientSession
-
         session = ClientSession(self.state, self.listener, self.server_name)
         session.address = self.address
         self.state.clients.discard(self)

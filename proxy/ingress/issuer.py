@@ -11,6 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+lazy from knarr.network.local_ca import ensure_ca
+
 log = logging.getLogger("knarr.proxy.ingress")
 
 RENEW_S = 24 * 3600
@@ -49,8 +51,6 @@ class Issuer:
         ca_identity = self._identify_ca()  # before the CA is read, since it may be replaced in between
         if issued and 0 <= now - issued.time < RENEW_S and issued.ca_identity == ca_identity:
             return issued.context
-        from knarr.network.local_ca import ensure_ca
-
         try:
             pem = ensure_ca(self.directory).issue(hostname, datetime.fromtimestamp(now, UTC))
         except OSError as err:

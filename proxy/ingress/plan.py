@@ -23,6 +23,8 @@ access rules, and ``dev_names.py`` for private routes. This module is pure (it d
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Protocol
 
+lazy from cryptography import x509
+
 from knarr.control.api import meta
 from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.networking.ingress import NAME, NAMESPACE
@@ -84,8 +86,6 @@ def pem_of(secret: Secret) -> str:
 
 def dns_names(pem: str) -> list[str]:
     """Return the DNS names in a certificate's subjectAltName, or an empty list if it cannot be parsed."""
-    from cryptography import x509
-
     try:
         extensions = x509.load_pem_x509_certificate(pem.encode()).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -20,9 +20,10 @@ from knarr.network.host_names import is_ip
 from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
 from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
 from knarr.proxy.userspace.sockets import is_host_local, keep_alive
+lazy from knarr.proxy.ingress.http2_upstream import Http2Pool
 
 if TYPE_CHECKING:
-    from knarr.proxy.ingress.http2_upstream import Call, Http2Pool
+    from knarr.proxy.ingress.http2_upstream import Call
 
 CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
@@ -229,8 +230,6 @@ class Pool:
     @cached_property
     def _http2(self) -> Http2Pool:
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
-        from knarr.proxy.ingress.http2_upstream import Http2Pool
-
         return Http2Pool(self._open, self._tasks)
 
     def take(self, address: Address, may_repeat: bool = True) -> Upstream | Call | None:

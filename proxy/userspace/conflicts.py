@@ -11,6 +11,7 @@ from knarr.linux.port_holder import Holder
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.proxy.userspace.redirects import PROTOCOLS
 from knarr.proxy.userspace.sockets import host_port
+lazy from knarr.containers.port_users import find_user
 
 IN_USE = os.strerror(errno.EADDRINUSE)
 
@@ -26,8 +27,6 @@ def explain(endpoint: tuple[str, str, int], cause: str) -> str:
     """Expand an "address in use" error to say which process uses the port and what to do. This call blocks."""
     if cause != IN_USE:
         return cause
-    from knarr.containers.port_users import find_user
-
     protocol, address, port = endpoint
     holder = find_user(PROTOCOLS[protocol], address, port) or Holder("another Service, a container or a program")
     field = "nodePort" if address == "0.0.0.0" else "port"

@@ -3,6 +3,8 @@
 import json
 from typing import Any, Protocol
 
+lazy import msgpack  # type: ignore[import-not-found, unused-ignore]
+
 
 class Serializer(Protocol):
     """The interface for the setting ``serializer``. Every node must be able to unpack what another one packed."""
@@ -37,13 +39,9 @@ class MessagePackSerializer:
     @staticmethod
     def pack(data: object) -> bytes:
         """Convert the value to MessagePack."""
-        import msgpack  # type: ignore[import-not-found, unused-ignore]
-
         return bytes(msgpack.packb(data, use_bin_type=True))
 
     @staticmethod
     def unpack(data: bytes) -> Any:
         """Convert the bytes back to the value."""
-        import msgpack
-
         return msgpack.unpackb(data, raw=False, strict_map_key=False)

@@ -33,6 +33,8 @@ from knarr.raftstore.server.watch import add_watch
 from knarr.rpc import http2
 from knarr.rpc.serving import AddressInUse, running
 from knarr.rpc.shared_port import SharedServer
+lazy from knarr.raftstore.server.gateway import http_server
+lazy from knarr.raftstore.server.http import serving_http
 
 SERVICES = [
     "etcdserverpb.KV",
@@ -62,10 +64,6 @@ async def serve(config: Config) -> None:
         await member.ready()
         server = client_server(member)
         for url in config.listen_metrics_urls:
-            from knarr.raftstore.server.http import (
-                serving_http,  # imported lazily: it is rarely needed and takes 12 MiB
-            )
-
             await stack.enter_async_context(serving_http(member, url, server))
         secure = [url for url in config.listen_client_urls if url.startswith("https:")]
         plain = [url for url in config.listen_client_urls if not url.startswith("https:")]
@@ -122,9 +120,6 @@ def client_server(member: Member) -> Any:
 
 def _front_end(member: Member) -> SharedServer:
     def load_gateway() -> Callable[[], Any]:
-        # Import the gateway only at the first HTTP/1 request, because aiohttp is large.
-        from knarr.raftstore.server.gateway import http_server
-
         return lambda: http_server(member, server)
 
     receive_bytes_max = member.config.max_request_bytes + RECEIVE_OVERHEAD_BYTES

@@ -9,6 +9,7 @@ from knarr.control.api.groups import SERVED
 from knarr.control.api.meta import condition_is, find_condition, set_condition
 from knarr.control.api.serialization.encode import encode
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+lazy from knarr.control.api.custom.cel_rules import unevaluated_rules
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
 """The fields of a CRD's ``spec.names`` that hold resource names and kind names.
@@ -29,8 +30,6 @@ def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
     conditions = definition.status.conditions
     if find_condition(conditions, RULES_CONDITION) is None:
         return
-    from knarr.control.api.custom.cel_rules import unevaluated_rules
-
     rules: list[str] = []
     for version in definition.spec.versions:
         rules += (f"{version.name}{rule}" for rule in unevaluated_rules(encode(version.schema.openAPIV3Schema)))

@@ -3,6 +3,10 @@
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
 
+lazy from cryptography import x509
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
 from knarr.control.api.networking.ingress_annotations import (
     AUTH_SECRET,
     AccessError,
@@ -107,10 +111,6 @@ def certificate_problem(secret: Secret | None) -> str:
 
 @lru_cache(maxsize=256)
 def _check_key_pair(certificate_pem: bytes, key_pem: bytes) -> str:
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
     try:
         public_key = x509.load_pem_x509_certificate(certificate_pem).public_key()
     except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:

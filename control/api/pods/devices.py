@@ -8,9 +8,10 @@ This module is pure (it does no I/O).
 from typing import TYPE_CHECKING
 
 from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference
+    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
 PROTECTION = "resource.kubernetes.io/delete-protection"
 """The finalizer of a claim that has allocated devices."""
@@ -44,8 +45,6 @@ def lacks_claims(pod: core.Pod) -> bool:
 
 def reference_to(pod: core.Pod) -> ResourceClaimConsumerReference:
     """The pod's entry for a claim's ``reservedFor``."""
-    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
-
     return ResourceClaimConsumerReference(resource="pods", name=pod.metadata.name, uid=pod.metadata.uid)
 
 

@@ -13,13 +13,13 @@ from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import stored_kind
 from knarr.control.api.meta import ApiObject, newest_default
 from knarr.control.api.printers.model import Printer
+lazy from knarr.control.api.printers.custom import CustomPrinter
+lazy from knarr.control.api.storage.claims import DEFAULT_CLASS_KEYS
 
 
 def printer_of(kind: Kind) -> Printer:
     """Return the table printer for ``kind``."""
     if kind.custom:
-        from knarr.control.api.printers.custom import CustomPrinter
-
         return CustomPrinter(kind)
     return _built_in(kind)
 
@@ -28,8 +28,6 @@ def default_in(kind: Kind, listed: Iterable[ApiObject]) -> str:
     """Return the name that a list's table marks with "(default)", which is the StorageClass that new claims get."""
     if kind.native != "StorageClass":
         return ""
-    from knarr.control.api.storage.claims import DEFAULT_CLASS_KEYS
-
     return newest_default(listed, DEFAULT_CLASS_KEYS)
 
 

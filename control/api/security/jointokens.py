@@ -12,6 +12,9 @@ import secrets
 import string
 from dataclasses import dataclass
 
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
 from knarr.control.api.formats import times
 from knarr.protos.k8s.core_v1_pb2 import Secret
 
@@ -125,8 +128,5 @@ def hash_of_ca(pem: bytes) -> str:
 
     Raises ValueError if the certificate is malformed.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
     key = x509.load_pem_x509_certificate(pem).public_key()
     return f"sha256:{hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()}"

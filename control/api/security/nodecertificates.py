@@ -8,13 +8,17 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+lazy from knarr.rpc.common_names import common_name
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric import ec
 
 CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
 SERVING = "kubernetes.io/kubelet-serving"
@@ -24,15 +28,11 @@ PREFIX = "system:node:"
 
 def generate_key() -> ec.EllipticCurvePrivateKey:
     """Generate a private key."""
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     return ec.generate_private_key(ec.SECP256R1())
 
 
 def to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     """Serialize a private key in PEM format."""
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -40,12 +40,6 @@ def request_for(
     node: str, signer: str, key: ec.EllipticCurvePrivateKey, hosts: Sequence[str] = ()
 ) -> CertificateSigningRequest:
     """Build a node's CertificateSigningRequest. ``hosts`` become the subject alternative names."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.serialization import Encoding
-
-    from knarr.rpc.common_names import common_name
-
     names = [x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, GROUP)]
     subject = x509.Name([*names, common_name(PREFIX + node)])
     builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
@@ -63,12 +57,6 @@ def self_signed(
     subject: str, key: ec.EllipticCurvePrivateKey, hosts: Sequence[str], begin: datetime, end: datetime
 ) -> bytes:
     """Create a self-signed serving certificate in PEM format."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.serialization import Encoding
-
-    from knarr.rpc.common_names import common_name
-
     name = x509.Name([common_name(subject)])
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
     builder = builder.serial_number(x509.random_serial_number()).not_valid_before(begin).not_valid_after(end)
@@ -78,8 +66,6 @@ def self_signed(
 
 def host_name(text: str) -> x509.GeneralName:
     """The name or address of a host as a subject alternative name."""
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ip_address(text))
     except ValueError:
@@ -88,8 +74,6 @@ def host_name(text: str) -> x509.GeneralName:
 
 def is_valid_for(certificate: x509.Certificate, host: str) -> bool:
     """Whether the certificate is valid for ``host``."""
-    from cryptography import x509
-
     names = (
         extension.value
         for extension in certificate.extensions

@@ -18,6 +18,8 @@ from knarr.control.api.serialization.errors import ERRORS_MAX
 from knarr.control.api.serialization.errors import DecodeError as DecodeError
 from knarr.control.api.serialization.fields import Field, Fields, fields_of
 from knarr.control.api.serialization.scalars import DECODE, JSON, canonical, describe
+lazy from knarr.control.api.serialization.custom_objects import content_of, set_content
+lazy from knarr.control.api.serialization.pruning import prune
 
 if TYPE_CHECKING:
     from knarr.protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps
@@ -162,9 +164,6 @@ class _Decoder:
 
     def prune(self, obj: Message, kind: Kind | None) -> None:
         """Drop the fields of a custom object that its schema does not define, if this program knows the schema."""
-        from knarr.control.api.serialization.custom_objects import content_of, set_content
-        from knarr.control.api.serialization.pruning import prune
-
         if kind is None or kind.custom is None:
             return
         content = content_of(obj)

@@ -14,6 +14,7 @@ from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import typed_in
 from knarr.control.api.serialization.parsing import yaml_documents as yaml_documents
 from knarr.control.api.serialization.scalars import JSON, describe
+lazy from knarr.control.api.serialization import yaml_io
 
 Document = dict[str, Any]
 """A Kubernetes object as a plain dict."""
@@ -125,6 +126,4 @@ def _flatten(data: JSON) -> list[JSON]:
 
 def to_yaml(message: MessageLike | dict[str, JSON]) -> str:
     """Convert an object or JSON data to YAML text, keeping the JSON field order."""
-    from knarr.control.api.serialization import yaml_io
-
     return yaml_io.dump(to_json(message) if isinstance(message, Message) else message)

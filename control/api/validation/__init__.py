@@ -20,6 +20,7 @@ from knarr.control.api.validation.custom import check, check_part
 from knarr.control.api.validation.objectmeta import validate_meta, validate_meta_update
 from knarr.control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from knarr.control.api.validation.resize import validate_resize
+lazy from knarr.control.api.custom.cel_rules import check_rules
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -156,8 +157,6 @@ def _check_custom(
     if any(cause.reason in BLOCKING for cause in errors.causes):
         errors.invalid(ROOT, NULL, RULES_SKIPPED)
     else:
-        from knarr.control.api.custom.cel_rules import check_rules
-
         check_rules(data, before, custom.schema, errors)
 
 

@@ -14,6 +14,7 @@ from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.validation.schemas import check_schema, schema_warnings
 from knarr.control.api.validation.webhooks import validate_client, validate_review_versions
 from knarr.protos.k8s import apiextensions_v1_pb2 as pb
+lazy from knarr.control.api.custom.cel_rules import validate_rules
 
 COLUMN_TYPES = enum_of(pb.CustomResourceColumnDefinition, "type")
 COLUMN_FORMATS = enum_of(pb.CustomResourceColumnDefinition, "format")
@@ -155,8 +156,6 @@ def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, err
     known = len(errors.causes)
     check_schema(schema, path, errors, version.subresources.HasField("status"))
     if len(errors.causes) == known and has_rules(schema):
-        from knarr.control.api.custom.cel_rules import validate_rules
-
         validate_rules(schema, path, errors)
 
 

@@ -18,6 +18,7 @@ from knarr.control.api.validation.placement import validate_node_selector
 from knarr.control.api.validation.resources import is_extended
 from knarr.control.api.validation.volume_sources import DRIVER_MAX, validate_caseless_driver, validate_driver
 from knarr.protos.k8s import resource_v1_pb2 as resource
+lazy from knarr.control.api.cel.declarations import validate_selector
 
 LIST_MAX, ALTERNATIVES_MAX, DEVICES_MAX, RESERVED_MAX = 32, 8, 128, 256
 ATTRIBUTES_MAX = 32
@@ -239,8 +240,6 @@ def _validate_tolerations(tolerations: Sequence[resource.DeviceToleration], path
 def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, errors: FieldErrors) -> None:
     errors.max_items(path, selectors, LIST_MAX)
     for index, selector in enumerate(selectors):
-        from knarr.control.api.cel.declarations import validate_selector
-
         if not selector.HasField("cel"):
             errors.required(f"{path}[{index}].cel")
             continue

@@ -15,6 +15,7 @@ from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     RuleWithOperations,
     ValidatingWebhookConfiguration,
 )
+lazy from knarr.control.api.cel.declarations import ADMISSION, validate_expression
 
 if TYPE_CHECKING:
     from knarr.control.api.cel.checker import Scope
@@ -192,8 +193,6 @@ def validate_conditions(
     if len(conditions) > CONDITIONS_MAX:
         errors.too_many(path, len(conditions), CONDITIONS_MAX)
     for index, condition in enumerate(conditions):
-        from knarr.control.api.cel.declarations import ADMISSION, validate_expression
-
         at = f"{path}[{index}]"
         expression = condition.expression.strip()
         if not expression:

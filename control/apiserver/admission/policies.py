@@ -38,6 +38,7 @@ from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     ValidatingAdmissionPolicy,
     ValidatingAdmissionPolicyBinding,
 )
+lazy from knarr.control.apiserver.admission.expressions import run
 
 if TYPE_CHECKING:
     from knarr.control.apiserver.admission.expressions import Expressions
@@ -75,8 +76,6 @@ async def _run[T](
     work: Callable[[Expressions], T], bound: BoundPolicy, request: Request, feed: Feed, client: WebhookClient
 ) -> T:
     """Call ``work`` with a CEL evaluator for the policy. Raises ExpressionError."""
-    from knarr.control.apiserver.admission.expressions import run
-
     inputs = {"params": bound.params, "namespaceObject": namespace_of(request, feed)}
     inputs = {name: None if obj is None else to_json(obj) for name, obj in inputs.items()}
     inputs["request"] = await review_of(request, bound.kind, client)

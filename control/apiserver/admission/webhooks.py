@@ -33,6 +33,7 @@ from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.webhook_client import WebhookClient
 from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook
 from knarr.protos.k8s.meta_v1_pb2 import Status
+lazy from knarr.control.apiserver.admission.expressions import run
 
 MUTATING = by_name("mutatingwebhookconfigurations")
 VALIDATING = by_name("validatingwebhookconfigurations")
@@ -126,8 +127,6 @@ class Webhooks:
         call = Call(hook, kind, await review_of(request, kind, self._client))
         if not hook.matchConditions:
             return call
-        from knarr.control.apiserver.admission.expressions import run
-
         try:
             inputs = {"request": call.review, "namespaceObject": None}
             is_matched = await run(

@@ -19,6 +19,13 @@ from knarr.protos.k8s.admissionregistration_v1_pb2 import (
     ValidatingAdmissionPolicy,
     ValidatingAdmissionPolicySpec,
 )
+lazy from knarr.control.api.cel.budget import ExpressionError
+lazy from knarr.control.api.cel.checker import check
+lazy from knarr.control.api.cel.declarations import policy_scope, with_variables
+lazy from knarr.control.api.cel.types import DYN, Type
+lazy from knarr.control.api.checks.field_errors import FieldErrors
+lazy from knarr.control.api.custom.cel_types import type_of
+lazy from knarr.control.api.openapi import name_of, schemas_of
 
 log = logging.getLogger(__name__)
 
@@ -75,14 +82,6 @@ async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -
 def _warnings(
     spec: ValidatingAdmissionPolicySpec, kinds: list[Kind], params: Kind | None
 ) -> Iterator[ExpressionWarning]:
-    from knarr.control.api.cel.budget import ExpressionError
-    from knarr.control.api.cel.checker import check
-    from knarr.control.api.cel.declarations import policy_scope, with_variables
-    from knarr.control.api.cel.types import DYN, Type
-    from knarr.control.api.checks.field_errors import FieldErrors
-    from knarr.control.api.custom.cel_types import type_of
-    from knarr.control.api.openapi import name_of, schemas_of
-
     def cel_type(kind: Kind | None) -> Type:
         schemas = schemas_of([kind] if kind else [])
         return (kind and type_of(schemas[name_of(kind)], name_of(kind), schemas)) or DYN

@@ -4,6 +4,8 @@ import asyncio
 import logging
 from contextlib import aclosing
 
+lazy import aiohttp
+
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api import errors, meta
 from knarr.control.apiserver.identity import LOCAL
@@ -12,6 +14,9 @@ from knarr.control.apiserver.objects.reader import select
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.tls import default_context
+lazy from knarr.control.apiserver.diagnostics.trace import trace_pod
+lazy from knarr.control.insight.otlp import PATH, request_of
+lazy from knarr.network.http_client import create_session
 
 log = logging.getLogger(__name__)
 
@@ -55,12 +60,6 @@ async def _listen(registry: Registry, waiting: asyncio.Queue[tuple[float, pb.Obj
 
 
 async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[float, pb.ObjectRef]]) -> None:
-    import aiohttp
-
-    from knarr.control.apiserver.diagnostics.trace import trace_pod
-    from knarr.control.insight.otlp import PATH, request_of
-    from knarr.network.http_client import create_session
-
     connector = aiohttp.TCPConnector(ssl=default_context())  # even an http:// collector may redirect to HTTPS
     async with create_session(connector=connector, timeout=aiohttp.ClientTimeout(POST_S)) as session:
         while True:

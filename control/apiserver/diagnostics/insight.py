@@ -18,6 +18,15 @@ from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.requests.request import Attributes
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.control.apiserver.auth.explain_access import why_access
+lazy from knarr.control.apiserver.diagnostics import snapshots
+lazy from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
+lazy from knarr.control.apiserver.diagnostics.trace import pod_of, trace_pod
+lazy from knarr.control.apiserver.objects.pods import PODS
+lazy from knarr.control.insight.deleted import why_deleted
+lazy from knarr.control.insight.overview import overview
+lazy from knarr.control.insight.tree import tree as grow
+lazy from knarr.control.insight.why import why as explain
 
 if TYPE_CHECKING:
     from knarr.control.insight.cluster_view import ClusterView
@@ -47,11 +56,6 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     """Explain the state of an object, or why a user may not do something."""
     if request.verb:
         return _access(registry, user, request)
-    from knarr.control.apiserver.diagnostics import snapshots
-    from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
-    from knarr.control.insight.deleted import why_deleted
-    from knarr.control.insight.why import why as explain
-
     namespace, name = request.object.namespace, request.object.name
     if not name:
         return await _problems(registry, user, request)
@@ -74,10 +78,6 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
 
 async def _problems(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
     """List the problems in a namespace. If the request specifies a kind, list only the problems of that kind."""
-    from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
-    from knarr.control.apiserver.objects.pods import PODS
-    from knarr.control.insight.overview import overview
-
     ref = request.object
     kind = _kind(registry, ref) if ref.kind else PODS
     namespace = ref.namespace if kind.namespaced else ""
@@ -96,9 +96,6 @@ async def _problems(registry: Registry, user: User, request: pb.WhyRequest) -> p
 
 async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> ClusterView | None:
     """The cluster state at the time when the scheduler chose the pod's node."""
-    from knarr.control.apiserver.diagnostics import snapshots
-    from knarr.control.apiserver.objects.pods import PODS
-
     past, oldest = await registry.past(PODS, pod.metadata.namespace, pod.metadata.name)
     placed = next((at for at, entry in enumerate(past) if entry.stored and entry.stored.obj.spec.nodeName), 0)
     if placed == 0 or past[placed].revision <= oldest:
@@ -109,8 +106,6 @@ async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> Clus
 
 
 def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
-    from knarr.control.apiserver.auth.explain_access import why_access
-
     feed = registry.feed
     ref = request.object
     caller = user.asker or user
@@ -125,9 +120,6 @@ def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyRes
 
 async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.TreeResponse:
     """Return the tree of owned and related objects for ``ctl tree``."""
-    from knarr.control.apiserver.diagnostics import snapshots
-    from knarr.control.insight.tree import tree as grow
-
     kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     obj = await registry.get(kind, request.object.namespace, request.object.name)
@@ -137,8 +129,6 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:
     """Return the trace of a pod, or of a workload's newest pod."""
-    from knarr.control.apiserver.diagnostics.trace import pod_of, trace_pod
-
     kind = _require_readable(registry, user, request.object)
     ref = request.object
     if kind.native != "Pod":

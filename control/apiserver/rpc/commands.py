@@ -30,10 +30,14 @@ from knarr.control.commands.output import json_text, list_of, to_yaml
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 from knarr.protos.knarr import answers_pb2 as pb
 from knarr.protos.knarr.cluster_pb2_grpc import ClusterServicer
+lazy from knarr.control.api.codec import DecodeError
+lazy from knarr.control.api.serialization.documents import parse_manifests
+lazy from knarr.control.client import Client
+lazy from knarr.control.commands.apply import CLIENT_SIDE_MANAGER, apply_one
+lazy from knarr.control.commands.describe import describe_object
 
 if TYPE_CHECKING:
     from knarr.control.api.serialization.documents import Manifest
-    from knarr.control.client import Client
 
 OBJECTS_MAX = 200
 """The maximum number of objects that the server formats, since other requests wait in the meantime."""
@@ -58,8 +62,6 @@ class CommandServicer(ClusterServicer):
     @unary_handler
     async def Describe(self, request: pb.DescribeRequest, context: Call) -> pb.DescribeResponse:
         """Return the output of ``ctl describe``. Events are included only when a single object is described."""
-        from knarr.control.commands.describe import describe_object
-
         warnings = _Warnings()
         client = _client(self, context, warnings)
         objects, _ = await _read(self._registry, client, request)
@@ -77,8 +79,6 @@ class CommandServicer(ClusterServicer):
     @stream_handler
     async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said]:
         """Create or update objects from manifests."""
-        from knarr.control.commands.apply import CLIENT_SIDE_MANAGER, apply_one
-
         warnings = _Warnings()
         client = _client(self, context, warnings, CLIENT_SIDE_MANAGER)
         for kind, manifest in await compute(_parse_manifests, request):
@@ -151,8 +151,6 @@ class _Warnings:
 
 def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_manager: str = "") -> Client:
     """A client with the caller's permissions."""
-    from knarr.control.client import Client
-
     return Client("", service=_LoopbackStub(service, context), warn=warnings.add, field_manager=field_manager)
 
 
@@ -202,9 +200,6 @@ def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[
 
     Raises BadRequest for invalid or unsupported objects.
     """
-    from knarr.control.api.codec import DecodeError
-    from knarr.control.api.serialization.documents import parse_manifests
-
     try:
         manifests = [manifest for text in request.manifests for manifest in parse_manifests(text)]
     except DecodeError as err:

@@ -7,11 +7,14 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+lazy import aiohttp
+
 from knarr.control.api.serialization.scalars import JSON
 from knarr.control.apiserver.store.backends import load_ca_bundle, service_address
 from knarr.control.apiserver.store.feed import Feed
 from knarr.network.cluster_addresses import addresses
 from knarr.protos.k8s import apiextensions_v1_pb2 as apiextensions
+lazy from knarr.network.http_client import create_session
 
 if TYPE_CHECKING:
     from knarr.protos.k8s.admissionregistration_v1_pb2 import MutatingWebhook, ValidatingWebhook, WebhookClientConfig
@@ -48,10 +51,6 @@ class WebhookClient:
         self, client: WebhookClientConfig | apiextensions.WebhookClientConfig, timeout: int, document: dict[str, JSON]
     ) -> dict[str, Any]:
         """POST a JSON document to a webhook, and return the parsed response. Raises OSError, ValueError or ApiError."""
-        import aiohttp
-
-        from knarr.network.http_client import create_session
-
         url, name = self._address(client)
         display_url = f"{url if not name else url.replace(url.split('/')[2], name, 1)}?timeout={timeout}s"
         if self._session is None:

@@ -6,6 +6,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+lazy import aiohttp
+
 from knarr.control.api import errors
 
 if TYPE_CHECKING:
@@ -46,8 +48,6 @@ class Engine:
         self, path: str, timeout_s: float | None, method: str = "GET", body: object = None
     ) -> AsyncIterator[ClientResponse]:
         """Send a request, and yield the response."""
-        import aiohttp
-
         connector = aiohttp.UnixConnector(str(self.socket))
         try:
             async with (

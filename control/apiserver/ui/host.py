@@ -30,6 +30,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+lazy from aiohttp import WSCloseCode, web
+
 from knarr.concurrency import offload
 from knarr.concurrency.tasks import race
 from knarr.containers.crilog import stamp_ns
@@ -39,9 +41,14 @@ from knarr.control.apiserver.ui.engine import Engine
 from knarr.control.apiserver.ui.log_lines import LineReader, split_frames
 from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
+lazy from knarr.control.apiserver.ui.terminal import serve_terminal
+lazy from knarr.control.apiserver.ui.verdicts import to_verdict
+lazy from knarr.control.insight.health.containers import judge_container
+lazy from knarr.control.insight.health.states import Health, State
+lazy from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
 
 if TYPE_CHECKING:
-    from aiohttp import ClientResponse, web
+    from aiohttp import ClientResponse
 
 log = logging.getLogger(__name__)
 
@@ -101,8 +108,6 @@ class Host:
 
     async def handle(self, path: str, has_engine_access: bool, since: str | None = None) -> web.Response:
         """Respond to a GET of a path below /ui/host/. Raises BadRequest, Forbidden, NotFound, Unavailable."""
-        from aiohttp import web
-
         if path == "network":
             ports = {"forwardedPorts": self._forwarded_ports(), "nodePorts": _open_node_ports()}
             return web.json_response({**ports, "hostnames": _read_hostnames()})
@@ -127,8 +132,6 @@ class Host:
 
     async def change(self, path: str, has_engine_access: bool) -> web.Response:
         """Respond to a POST that starts, stops or restarts a container. Raises the same errors as ``handle``."""
-        from aiohttp import web
-
         if not re.fullmatch(r"containers/[0-9a-f]{64}/(start|stop|restart)", path):
             raise errors.NotFound("the web UI can only start, stop and restart containers")
         _require_access(has_engine_access)
@@ -137,10 +140,6 @@ class Host:
 
     async def stream(self, request: web.Request, path: str, has_engine_access: bool) -> web.StreamResponse:
         """Serve a container's growing log or a terminal over a WebSocket. Raises the same errors as ``handle``."""
-        from aiohttp import WSCloseCode, web
-
-        from knarr.control.apiserver.ui.terminal import serve_terminal
-
         if not (match := re.fullmatch(r"containers/([0-9a-f]{64})/(log|exec)", path)):
             raise errors.NotFound("only the log and the terminal of a container are streams")
         _require_access(has_engine_access)
@@ -186,8 +185,6 @@ class Host:
                 return
 
     async def _timed_log(self, container_id: str, since: int) -> web.Response:
-        from aiohttp import web
-
         limit = NEW_LOG_LINES if since else LOG_LINES
         body, content_type = await self._engine.get(
             f"/containers/{container_id}/logs?{TIMED_LOG}&since={since}&tail={limit + 1}"
@@ -216,11 +213,6 @@ class Host:
         return items
 
     async def _judge(self, container_id: str) -> dict[str, Any]:
-        from knarr.control.apiserver.ui.verdicts import to_verdict
-        from knarr.control.insight.health.containers import judge_container
-        from knarr.control.insight.health.states import Health, State
-        from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
-
         details = await self._engine.get_json(f"/containers/{container_id}/json")
         uptime_s = time.time() - datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
         health = judge_container(details["State"], details["RestartCount"], uptime_s)

@@ -20,6 +20,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+lazy from aiohttp import web
+
 from knarr.concurrency import offload
 from knarr.concurrency.tasks import background
 from knarr.control.api import errors
@@ -30,9 +32,10 @@ from knarr.linux.socket_owner import owner_of
 from knarr.raftstore.client import Client
 from knarr.raftstore.client import errors as etcd_errors
 from knarr.streams import bearer
+lazy from knarr.control.apiserver.ui import plans, verdicts
+lazy from knarr.rpc.malformed_http import reject_malformed
 
 if TYPE_CHECKING:
-    from aiohttp import web
     from aiohttp.typedefs import Middleware
 
     Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -157,10 +160,6 @@ class WebUI:
             await runner.cleanup()
 
     async def _start(self) -> web.AppRunner:
-        from aiohttp import web
-
-        from knarr.rpc.malformed_http import reject_malformed
-
         @web.middleware
         async def before(request: web.Request, handler: Handler) -> web.StreamResponse:
             token = token_of(request)
@@ -203,8 +202,6 @@ class WebUI:
 
     async def _before(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle requests for the UI's files and sessions, and pass API requests on to ``handler``."""
-        from aiohttp import web
-
         if request.url.host not in NAMES:
             raise errors.Forbidden(f"the web UI is at http://{self._address}, not at {request.url.host}")
         if request.path == SESSION:
@@ -217,8 +214,6 @@ class WebUI:
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
         if request.path in (VERDICTS, PLAN) and request.method == "POST":
-            from knarr.control.apiserver.ui import plans, verdicts
-
             answer = plans.answer if request.path == PLAN else verdicts.answer
             self._session_of(token_of(request))
             return web.json_response(await offload.compute(answer, await request.read(), time.time()))
@@ -239,8 +234,6 @@ class WebUI:
 
         Raises Unauthorized, Forbidden or MethodNotAllowed.
         """
-        from aiohttp import web
-
         port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
             # Respond with 401 to a token from before a server restart, so that the browser renews it and retries.
@@ -287,8 +280,6 @@ def _owner(request: web.Request) -> int | None:
 
 def _file(name: str) -> web.StreamResponse:
     """Serve one of the web UI's files. Raises NotFound."""
-    from aiohttp import web
-
     path = FILES / name
     if "/" in name or path.suffix not in TYPES or not path.is_file():
         raise errors.NotFound(f"the web UI has no file {name}")

@@ -7,6 +7,9 @@ from ssl import SSLContext
 from typing import Any
 from urllib.parse import urlsplit
 
+lazy from python_socks import ProxyError
+lazy from python_socks.sync import v2
+
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.control.client.http.login import Credentials, Login
 from knarr.control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
@@ -91,9 +94,6 @@ class BlockingTransport:
 
 def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, timeout_s: float | None) -> Any:
     """Connect to the server through the proxy, and return a socket or socket-like object. Raises OSError."""
-    from python_socks import ProxyError
-    from python_socks.sync import v2
-
     try:
         return v2.Proxy(**proxy.tunnel()).connect(host, port, context, timeout_s).socket
     except ProxyError as err:

@@ -30,6 +30,7 @@ from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.k8s.meta_v1_pb2 import Status
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr import stream_pb2 as stream
+lazy from knarr.control.client.http.streams import open_command_stream, open_port_forward
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -260,20 +261,14 @@ class HttpCluster:
 
     def Exec(self, metadata: Metadata = ()) -> streams.Call:
         """Run a command in a container."""
-        from knarr.control.client.http.streams import open_command_stream
-
         return open_command_stream(self._async_transport(), "exec", metadata)
 
     def Attach(self, metadata: Metadata = ()) -> streams.Call:
         """Attach to the main process of a container."""
-        from knarr.control.client.http.streams import open_command_stream
-
         return open_command_stream(self._async_transport(), "attach", metadata)
 
     def PortForward(self, metadata: Metadata = ()) -> streams.Call:
         """Forward one TCP connection."""
-        from knarr.control.client.http.streams import open_port_forward
-
         return open_port_forward(self._async_transport(), metadata)
 
     def _async_transport(self) -> AsyncTransport:

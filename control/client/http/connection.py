@@ -1,14 +1,14 @@
 """Connects a client to a cluster that has only Kubernetes' HTTP API."""
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import asyncio
 
 from knarr.control.client.http.cluster import HttpCluster
 from knarr.control.client.http.login import Login
-
-if TYPE_CHECKING:
-    from knarr.control.client.http.async_transport import AsyncTransport
-    from knarr.control.client.http.blocking_transport import BlockingTransport
+lazy from knarr.control.client.failover import CONNECT_S, Failover
+lazy from knarr.control.client.http.async_transport import AsyncTransport
+lazy from knarr.control.client.http.blocking_transport import BlockingTransport
 
 
 class HttpConnection:
@@ -23,10 +23,6 @@ class HttpConnection:
             self._transports = [_create_transport(login, blocking)]
             self.stub: Any = HttpCluster(self._transports[0])
             return
-        import asyncio
-
-        from knarr.control.client.failover import CONNECT_S, Failover
-
         self._transports = [
             _create_transport(replace(login, server=server.strip()), blocking, CONNECT_S) for server in servers
         ]
@@ -43,9 +39,5 @@ def _create_transport(
     login: Login, blocking: bool, connect_s: float | None = None
 ) -> AsyncTransport | BlockingTransport:
     if blocking:
-        from knarr.control.client.http.blocking_transport import BlockingTransport
-
         return BlockingTransport(login, connect_s)
-    from knarr.control.client.http.async_transport import AsyncTransport  # loads aiohttp
-
     return AsyncTransport(login, connect_s)

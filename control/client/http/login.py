@@ -14,16 +14,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.control.api.errors import Unauthorized
 from knarr.control.client.kubeconfig import pem_file, plugin_command
 from knarr.formats.text import decode_text
 from knarr.rpc.x509.client_context import ClientContext
 from knarr.storage.user_files import read_file, read_repeatably
-
-if TYPE_CHECKING:
-    from knarr.control.client.http.oidc import OidcProvider
+lazy from knarr.control.client.http.oidc import OidcProvider, RenewalError
 
 CERTIFICATE_KEYS = ("client-certificate", "client-certificate-data")
 EXCLUSIVE_FIELDS = (
@@ -122,8 +120,6 @@ def _provider_of(entry: Mapping[str, Any] | None) -> OidcProvider | None:
         return None
     if entry.get("name") != "oidc":
         raise ValueError(f"the auth-provider {entry.get('name')} is not supported: use your provider's exec plugin")
-    from knarr.control.client.http.oidc import OidcProvider
-
     return OidcProvider(entry.get("config") or {})
 
 
@@ -224,8 +220,6 @@ class _ServerNameContext(ClientContext):
 
 
 def _id_token(provider: OidcProvider) -> str:
-    from knarr.control.client.http.oidc import RenewalError
-
     try:
         return provider.token()
     except RenewalError as err:

@@ -14,6 +14,7 @@ from knarr.protos.k8s.meta_v1_pb2 import Status
 from knarr.protos.k8s.runtime_pb2 import Unknown
 from knarr.rpc.blocking_client import CallFailed
 from knarr.rpc.protobuf_text import repair_text
+lazy from knarr.formats.redaction import redact
 
 JSON = "application/json"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
@@ -120,8 +121,6 @@ def connection_error(server: str, err: Exception, is_unsent: bool = False, secre
 
     ``is_unsent`` is true if the request was definitely not sent.
     """
-    from knarr.formats.redaction import redact
-
     server = redact(server)
     cause = redact(str(getattr(err, "strerror", "") or err), secrets)
     if isinstance(err, TimeoutError) and not is_unsent:

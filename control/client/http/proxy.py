@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+lazy from python_socks import ProxyType
+
 from knarr.control.api.errors import ApiError
 from knarr.control.client.http.login import Login
 from knarr.control.client.http.messages import connection_error
@@ -31,8 +33,6 @@ class Proxy:
 
     def tunnel(self) -> dict[str, Any]:
         """Return the keyword arguments for python-socks. As with kubectl, host names are resolved by the proxy."""
-        from python_socks import ProxyType
-
         return {
             "proxy_type": ProxyType.SOCKS5 if self.scheme.startswith("socks") else ProxyType.HTTP,
             "host": self.host,

@@ -12,6 +12,7 @@ from knarr.control.api.security.nodecertificates import CLIENT, SERVING
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.protos.k8s import certificates_v1_pb2 as certificates
 from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.control.controllers.auth.signing import Authority, decide
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +43,6 @@ class CertificateController(Controller):
             return
         if any(condition.type in ("Denied", "Failed") for condition in request.status.conditions):
             return
-        from knarr.control.controllers.auth.signing import Authority, decide
-
         service = self._services.get("default/kubernetes")
         api = [service.spec.clusterIP, *service.spec.clusterIPs] if service else []
         # The limit on CPU time does not apply to threads. Native code could turn its interruption into a bad signature.

@@ -12,6 +12,8 @@ from typing import Any
 
 import grpc
 from google.protobuf.message import Message
+lazy from cryptography import x509
+lazy from cryptography.x509.oid import NameOID
 
 from knarr.control.api.kind import MessageLike
 from knarr.control.api.security.nodecertificates import GROUP as NODES
@@ -30,6 +32,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import node_pb2, node_pb2_grpc
 from knarr.protos.knarr import stream_pb2 as pb
 from knarr.rpc.http2.call import authenticated_once, keeps_requests
+lazy from knarr.control.kubelet.api import diagnostics
 
 log = logging.getLogger(__name__)
 
@@ -174,8 +177,6 @@ class NodeService(node_pb2_grpc.NodeServicer):
         return await self._diagnose("Callers", request, context)
 
     async def _diagnose(self, rpc: str, request: Message, context: grpc.aio.ServicerContext) -> Message:
-        from knarr.control.kubelet.api import diagnostics
-
         await self._authorize(context)
         try:
             return await diagnostics.call(self.kubelet, rpc, request)
@@ -208,10 +209,6 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
 
 def _organizations(context: grpc.aio.ServicerContext) -> list[str]:
-    # Imported here to save memory: the library is large, and an idle node gets no calls.
-    from cryptography import x509
-    from cryptography.x509.oid import NameOID
-
     pems = context.auth_context().get("x509_pem_cert") or []
     if not pems:
         return []

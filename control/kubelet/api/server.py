@@ -29,6 +29,7 @@ from knarr.formats.units import is_number
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
+lazy from knarr.control.kubelet.api import diagnostics
 
 log = logging.getLogger(__name__)
 
@@ -162,8 +163,6 @@ class NodeApi:
         return web.Response(body=output, content_type="text/plain")
 
     async def _diagnose(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        from knarr.control.kubelet.api import diagnostics
-
         (rpc,) = _names(rest, 1)
         message = diagnostics.parse_request(rpc, request.query.get("request", ""))
         try:

@@ -14,6 +14,7 @@ This module is pure (it does no I/O).
 import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+lazy from hashlib import sha256
 
 from knarr.control.api.pods.restarts import should_restart
 from knarr.control.kubelet.decisions.actions import (
@@ -436,8 +437,6 @@ def due_replacements(pod: core.Pod, runtime: PodRuntime, view: View) -> set[str]
 
 def spec_hash(spec: core.Container) -> str:
     """A short hash of the fields whose change requires a new container: name and image."""
-    from hashlib import sha256
-
     return sha256(f"{spec.name}\0{spec.image}".encode()).hexdigest()[:8]
 
 

@@ -30,6 +30,7 @@ from knarr.protos.deviceplugin.deviceplugin_pb2_grpc import (
 )
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import new_server, open_channel, running
+lazy from knarr.control.api.validation.resources import is_extended
 
 log = logging.getLogger(__name__)
 
@@ -172,10 +173,6 @@ class DevicePlugins(RegistrationServicer):
 
 def registration_error(request: pb.RegisterRequest) -> str:
     """Return the reason why a plugin's registration is invalid, or "" if it is valid."""
-    from knarr.control.api.validation.resources import (
-        is_extended,  # lazy: most nodes have no plugin, and validation is large
-    )
-
     if request.version != VERSION:
         return f'the plugin uses API version "{request.version}", but this kubelet supports {VERSION}'
     if not is_extended(request.resource_name):

@@ -9,7 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc
 
@@ -21,10 +21,9 @@ from knarr.control.kubelet.storage.csi.plugins import Plugins
 from knarr.control.kubelet.storage.records import read_record, write_record
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.rpc.serving import open_channel
-
-if TYPE_CHECKING:
-    from knarr.protos.dra import dra_pb2 as dra
-    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
+lazy from knarr.protos.dra import dra_pb2 as dra
+lazy from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
+lazy from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
 log = logging.getLogger(__name__)
 
@@ -76,8 +75,6 @@ class Devices:
         return by_claim
 
     async def _claim(self, pod: core.Pod, name: str) -> ResourceClaim:
-        from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
-
         try:
             claim = await self._client.get(ResourceClaim, name, pod.metadata.namespace)
         except errors.NotFound as err:
@@ -88,9 +85,6 @@ class Devices:
 
     async def _prepare(self, driver: str, claims: Mapping[str, Mapping[str, str]]) -> dict[str, list[dict[str, Any]]]:
         """Call a driver's NodePrepareResources, and return the devices of each claim. Raises DriverError."""
-        from knarr.protos.dra import dra_pb2 as dra
-        from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
-
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
             request = dra.NodePrepareResourcesRequest(claims=[_message(claim) for claim in claims.values()])
             try:
@@ -129,9 +123,6 @@ class Devices:
             self._ready.pop(uid, None)
 
     async def _unprepare(self, driver: str, claims: list[Mapping[str, str]]) -> None:
-        from knarr.protos.dra import dra_pb2 as dra
-        from knarr.protos.dra.dra_pb2_grpc import DRAPluginStub
-
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
             request = dra.NodeUnprepareResourcesRequest(claims=[_message(claim) for claim in claims])
             try:
@@ -162,6 +153,4 @@ def _by_driver(claims: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
 
 
 def _message(claim: Mapping[str, str]) -> dra.Claim:
-    from knarr.protos.dra import dra_pb2 as dra
-
     return dra.Claim(namespace=claim["namespace"], uid=claim["uid"], name=claim["name"])

@@ -7,12 +7,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+lazy import aiohttp
+
 from knarr.network.cluster_addresses import addresses
+lazy from knarr.network.http_client import create_session
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    import aiohttp
 
 PAGE_S = 10.0
 """The timeout for an HTTP request to the container runtime, in seconds."""
@@ -46,10 +48,6 @@ class Http:
         return self._get_session().ws_connect(url, **options)
 
     def _get_session(self) -> aiohttp.ClientSession:
-        import aiohttp
-
-        from knarr.network.http_client import create_session
-
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, force_close=True, socket_factory=addresses().open_socket)
             self._session = create_session(connector=connector, auto_decompress=False)
@@ -58,8 +56,6 @@ class Http:
 
 async def fetch_page(endpoint: str, path: str) -> str:
     """Fetch an HTTP path from the runtime's Unix socket, and return the body. Raises OSError on failure."""
-    import aiohttp
-
     connector = aiohttp.UnixConnector(endpoint.removeprefix("unix:").removeprefix("//"))
     timeout = aiohttp.ClientTimeout(total=PAGE_S)
     try:

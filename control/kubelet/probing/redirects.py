@@ -7,6 +7,8 @@ Source: Kubernetes' kubelet (pkg/probe/http), on Go's HTTP client.
 from collections.abc import Mapping
 from typing import NamedTuple
 
+lazy from yarl import URL
+
 from knarr.control.kubelet.probing.http import Http
 
 FOLLOWED = (301, 302, 303, 307, 308)
@@ -27,8 +29,6 @@ class Response(NamedTuple):
 
 async def get(http: Http, url: str, headers: Mapping[str, str]) -> Response:
     """Send a GET request, following only redirects to the same host. Raises OSError, ValueError or an aiohttp error."""
-    from yarl import URL  # part of aiohttp, which is loaded only if a probe needs it
-
     sent = dict(headers)
     for _ in range(REDIRECTS_MAX):
         async with http.get(url, headers=sent, allow_redirects=False, ssl=False) as response:

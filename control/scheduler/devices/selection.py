@@ -12,6 +12,10 @@ from typing import Any
 from knarr.control.api.formats import quantity, semver
 from knarr.control.scheduler.devices.inventory import PoolDevice
 from knarr.protos.k8s import resource_v1_pb2 as resource
+lazy from knarr.control.api.cel.budget import ExpressionError
+lazy from knarr.control.api.cel.library.kubernetes import quantity_of, version_of
+lazy from knarr.control.api.cel.program import evaluate
+lazy from knarr.control.api.cel.values import LazyMap
 
 BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
@@ -25,9 +29,6 @@ def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
     """Whether all expressions hold for the device. Cached, since it is called for every node. Raises SelectorFailed."""
     if not expressions:
         return True
-    from knarr.control.api.cel.budget import ExpressionError
-    from knarr.control.api.cel.program import evaluate
-
     variables = {"device": _to_cel_value(offered)}
     for text in expressions:
         try:
@@ -43,9 +44,6 @@ def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
 
 def _to_cel_value(offered: PoolDevice) -> dict[str, Any]:
     """Build the ``device`` variable for CEL selectors. Looking up an unknown domain in it returns an empty map."""
-    from knarr.control.api.cel.library.kubernetes import quantity_of, version_of
-    from knarr.control.api.cel.values import LazyMap
-
     driver = offered.key[0]
     device = offered.device
     attributes = LazyMap(lambda _: {})

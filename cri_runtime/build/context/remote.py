@@ -9,8 +9,16 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, cast
+lazy import asyncio
+lazy import gzip
+lazy import http.client
+lazy import urllib.error
+lazy import urllib.request
 
 from knarr.cri_runtime.build.errors import BuildError
+lazy from knarr.cri_runtime.build.git import clone as fetch
+lazy from knarr.cri_runtime.build.git import parse_repository
+lazy from knarr.network.http_proxy import open_url, split_login
 
 _GIT = re.compile(r"(?:git|ssh)://|[\w.-]+@[\w.-]+:|github\.com/|https?://[^#?]+\.git(?:[#?]|\Z)")
 _TIMEOUT_S = 60
@@ -31,11 +39,6 @@ def clone(context: str, opened: ExitStack) -> Path:
 
     The clone is deleted when ``opened`` closes. Raises BuildError.
     """
-    import asyncio
-
-    from knarr.cri_runtime.build.git import clone as fetch
-    from knarr.cri_runtime.build.git import parse_repository
-
     if context.startswith("github.com/"):
         address, mark, rest = f"https://{context}".partition("#")
         context = f"{address.removesuffix('/').removesuffix('.git')}.git{mark}{rest}"
@@ -57,13 +60,6 @@ def resolve_subdirectory(root: Path, name: str) -> Path:
 
 def download(url: str, opened: ExitStack) -> IO[bytes]:
     """Download a URL to a file that stays valid until ``opened`` closes. Raises BuildError."""
-    import gzip
-    import http.client
-    import urllib.error
-    import urllib.request
-
-    from knarr.network.http_proxy import open_url, split_login
-
     request = urllib.request.Request(url, headers={"Accept-Encoding": "identity", "User-Agent": "knarr"})
     url, _ = split_login(url)
     spool = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 (opened closes it)

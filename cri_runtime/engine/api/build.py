@@ -30,6 +30,10 @@ from knarr.formats.go_json import decode, loads
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.storage import full_disk
+lazy from knarr.cri_runtime.engine.build import cache, classic
+lazy from knarr.cri_runtime.engine.build.buildkit import http_build
+lazy from knarr.cri_runtime.engine.build.buildkit.control import serve
+lazy from knarr.cri_runtime.engine.build.buildkit.session import serve_session
 
 routes = web.RouteTableDef()
 
@@ -67,14 +71,10 @@ async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
         raise BadRequest(f"invalid version {version}")
     outputs = _json(request, "outputs", list[BuildOutput]) or []
     if version == "2":
-        from knarr.cri_runtime.engine.build.buildkit import http_build
-
         session_id = query.get("session", "")
         return await http_build.build(
             engine, start, remote, body, session_id, outputs, warnings_of(request), lines.send
         )
-    from knarr.cri_runtime.engine.build import classic
-
     if outputs:
         discarded_input(request).append("outputs")
     return await classic.build(engine, start, remote, body, warnings_of(request), bool_param(request, "q"), lines.send)
@@ -135,8 +135,6 @@ async def cancel(request: web.Request) -> web.Response:
 @routes.post("/build/prune")
 async def prune(request: web.Request) -> web.Response:
     """Remove entries of the build cache."""
-    from knarr.cri_runtime.engine.build import cache
-
     filters = filters_of(request, cache.PRUNE_FILTERS)
     pruning = cache.PruneOptions(
         bool_param(request, "all"),
@@ -153,8 +151,6 @@ async def prune(request: web.Request) -> web.Response:
 @routes.post("/session")
 async def session(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for a BuildKit session."""
-    from knarr.cri_runtime.engine.build.buildkit.session import serve_session
-
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
         await serve_session(request.headers, writer.transport, _chunks(reader))
@@ -164,8 +160,6 @@ async def session(request: web.Request) -> web.StreamResponse:
 @routes.post("/grpc")
 async def grpc(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for BuildKit's gRPC services."""
-    from knarr.cri_runtime.engine.build.buildkit.control import serve
-
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
         await serve(engine_of(request), writer.transport, _chunks(reader))

@@ -15,6 +15,7 @@ from knarr.cri_runtime.images.errors import InvalidReference
 from knarr.cri_runtime.images.oci.reference import Reference, parse
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed, run_blocking
+lazy from knarr.containers.image_replication import replica_endpoints, replicate_images
 
 log = logging.getLogger(__name__)
 
@@ -75,8 +76,6 @@ async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
 
 async def replicate(engine: Engine, names: list[str]) -> None:
     """Copy images to the cluster's other nodes. A failure is logged, and the next ``ctl up`` retries the copy."""
-    from knarr.containers.image_replication import replica_endpoints, replicate_images
-
     endpoint = engine.runtime.endpoint
     others = replica_endpoints(engine.state_dir, Path(endpoint.removeprefix("unix://")).parent)
     if names and others:

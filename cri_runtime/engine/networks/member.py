@@ -26,6 +26,7 @@ from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
 from knarr.protos.knarr import pods_pb2
+lazy from knarr.cri_runtime.engine.networks import dns, iptables
 
 if TYPE_CHECKING:
     from knarr.cri_runtime.engine.networks.dns import View
@@ -110,14 +111,10 @@ class Member:
 
     async def serve_names(self, netns: Path, view: Callable[[], View]) -> None:
         """Start the embedded DNS server. Raises OSError."""
-        from knarr.cri_runtime.engine.networks import dns
-
         self.dns = await dns.start(netns, view)
 
     async def add_iptables_rules(self, netns: Path) -> None:
         """Add Docker's iptables rules for the embedded DNS server, if the container has the NET_ADMIN capability."""
-        from knarr.cri_runtime.engine.networks import iptables
-
         if iptables.can_read_rules(self.container):
             program = await find_program(self._runtime, self.container, "iptables")
             await in_thread(iptables.add_dns_rules, self.container, netns, program)

@@ -25,6 +25,7 @@ from knarr.cri_runtime.pod.isolation import isolation
 from knarr.formats.go_json import zero_value
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
+lazy from knarr.cri_runtime.engine.networks import dns
 
 if TYPE_CHECKING:
     from knarr.cri_runtime.engine.networks.dns import View
@@ -112,8 +113,6 @@ class Names:
 
     def view(self, client: Member) -> View:
         """Return what the embedded DNS server needs in order to answer the queries of ``client``."""
-        from knarr.cri_runtime.engine.networks import dns
-
         container = client.container
 
         def hosts(network: Network) -> Iterator[dns.Host]:

@@ -26,6 +26,8 @@ from knarr.trees.tar_reader import read_archive
 from knarr.trees.tree import Rel, Tree, split
 from knarr.trees.unpack import Unpacker
 from knarr.trees.validation import names_of
+lazy from knarr.cri_runtime.build.archives import decompress
+lazy from knarr.cri_runtime.images.layers.layer import decompressed_chunks
 
 _SET_IDS = stat.S_ISUID | stat.S_ISGID
 _KERNEL_DIRECTORIES = (("dev",), ("proc",), ("sys",))
@@ -118,9 +120,6 @@ def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
 
 
 def _decompressed(archive: BinaryIO) -> Iterator[bytes]:
-    from knarr.cri_runtime.build.archives import decompress
-    from knarr.cri_runtime.images.layers.layer import decompressed_chunks
-
     try:
         yield from decompressed_chunks(decompress(archive))
     except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:

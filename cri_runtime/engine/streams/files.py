@@ -35,6 +35,7 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.bulk_sync import sync_tree
 from knarr.trees.entry import BadArchive
 from knarr.trees.tree import Rel, resolve, split
+lazy from knarr.cri_runtime.ptrace_isolation import staging
 
 KINDS = "CAD"
 """The letters for changed, added and deleted files, indexed by Docker's numeric change kind."""
@@ -126,8 +127,6 @@ class Files:
             async with self.root_of(container, "/", durable=True) as root:
                 await in_thread(remove_paths, root, files, directories)
             return
-        from knarr.cri_runtime.ptrace_isolation import staging  # imported late, because few nodes need it
-
         async with container.lock, AsyncExitStack() as stack:
             layout = await self._runtime.layout(container.cri_id)
             binds = await self._mount_volumes(container, stack)

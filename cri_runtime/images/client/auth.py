@@ -12,6 +12,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urlsplit
 
+lazy import aiohttp
+
 from knarr.cri_runtime.images.client.bodies import read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, scopes
 from knarr.cri_runtime.images.client.responses import error_from_response, retry_after_s
@@ -21,8 +23,6 @@ from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.formats import go_json
 
 if TYPE_CHECKING:
-    import aiohttp
-
     from knarr.cri_runtime.images.client.hosts import Auth, Endpoint
     from knarr.cri_runtime.images.client.session import Session
 
@@ -73,8 +73,6 @@ async def _fetch_token_anywhere(
     session: Session, endpoint: Endpoint, challenge: Challenge, token_scopes: Sequence[str], repository: str
 ) -> tuple[str, float]:
     """Try each possible URL of the token service. If all fail, raise the error of the first."""
-    import aiohttp
-
     first, *others = _realms(endpoint, challenge.parameters["realm"])
     failures = (RegistryError, aiohttp.ClientError, OSError)
     try:

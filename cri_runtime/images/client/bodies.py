@@ -6,12 +6,10 @@ declare that in ``Content-Encoding`` (RFC 9110, section 8.4).
 
 import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
-from typing import TYPE_CHECKING
+
+lazy import aiohttp
 
 from knarr.cri_runtime.images.errors import ContentMismatch, InvalidManifest
-
-if TYPE_CHECKING:
-    import aiohttp
 
 IDENTITY_ENCODING = {"Accept-Encoding": "identity"}
 _PIECE_BYTES = 1 << 18
@@ -47,8 +45,6 @@ async def chunks(
 
 async def _receive(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIterator[bytes]:
     """Yield a body as it arrives. If the connection is lost, yield all that did arrive before raising the error."""
-    import aiohttp
-
     try:
         async for data in content.iter_chunked(chunk_bytes):
             yield data

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from knarr.cri_runtime.images.errors import RegistryError
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import Server, read_servers
+lazy from knarr.cri_runtime.network.hostports import list_host_ports
 
 LOOPBACK_OF = {"127.0.0.1": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::1": "[::1]", "::": "[::1]"}
 """Maps a server's listening address to the loopback address that is guaranteed to reach that server."""
@@ -29,8 +30,6 @@ class BorrowedPort(NamedTuple):
 
     def find_server(self) -> str:
         """Return the ``host:port`` to connect to. Raises RegistryError if another user listens on the port."""
-        from knarr.cri_runtime.network.hostports import list_host_ports  # its package is large
-
         published = []
         with suppress(OSError), Netlink(NETLINK_NETFILTER) as kernel:  # without nftables, nothing is published
             published = [*list_host_ports(kernel)]

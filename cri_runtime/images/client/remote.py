@@ -15,6 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
+lazy import aiohttp
+
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.cri_runtime.images.client.auth import authorization
@@ -30,8 +32,6 @@ from knarr.formats.units import human_duration
 from knarr.network.http_proxy import is_loopback, proxy_of
 
 if TYPE_CHECKING:
-    import aiohttp
-
     from knarr.cri_runtime.images.client.hosts import Endpoint
 
 ATTEMPTS = 4
@@ -139,8 +139,6 @@ class Remote:
         Retries temporary failures (lost connections, 429, 5xx) of the registry and its token service, and waits as long
         as they request, within limits. Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
         """
-        import aiohttp
-
         await self._detect_scheme()
         url = self._with_scheme(url)
         retries = Retries(attempts)
@@ -240,8 +238,6 @@ class Remote:
         The result is cached for each host, and ``again`` bypasses the cache. Connection errors are ignored, because the
         actual request reports them.
         """
-        import aiohttp
-
         if not self.endpoint.schemes or (self.host in self._session.schemes and not again):
             return
         for scheme in self.endpoint.schemes:
@@ -408,8 +404,6 @@ class Remote:
 
 def _is_failure_to_connect(err: BaseException) -> bool:
     """Whether a server's address is known, but the connection or its TLS handshake has failed."""
-    import aiohttp
-
     return isinstance(err, aiohttp.ClientConnectorError) and not isinstance(err.os_error, socket.gaierror)
 
 
@@ -433,8 +427,6 @@ def backoff_s(attempt: int) -> float:
 
 async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
     """Read the beginning of an error response's body. If the connection is lost, return the bytes received so far."""
-    import aiohttp
-
     data = b""
     try:
         async for chunk in chunks(response, _ERROR_BODY_BYTES_MAX):

@@ -16,6 +16,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 from weakref import WeakKeyDictionary
 
+lazy import aiohttp
+lazy from yarl import URL
+
 from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from knarr.cri_runtime.images.client.borrowed_port import read_borrowed_port
 from knarr.cri_runtime.images.client.challenges import Challenge
@@ -24,12 +27,11 @@ from knarr.cri_runtime.images.client.trust import context_for
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
+lazy from knarr.network.http_client import create_session
 
 if TYPE_CHECKING:
     import ssl
 
-    import aiohttp  # takes 9 MiB, so it is imported only for a transfer
-    from yarl import URL
 
 TOKEN_LIFETIME_S = 60.0
 """The assumed lifetime of a token if the token service does not specify one."""
@@ -73,8 +75,6 @@ class Session:
 
     @cached_property
     def _confined(self) -> aiohttp.ClientSession:
-        import aiohttp
-
         # The kernel routes no packet with this source address to another host.
         return _client(connector=aiohttp.TCPConnector(local_addr=("127.0.0.1", 0)))
 
@@ -118,8 +118,6 @@ class Session:
         Raises aiohttp.ClientError, aiohttp.TooManyRedirects, OSError, TimeoutError, RegistryError for a proxy that
         cannot be used or refuses.
         """
-        import aiohttp
-
         for _ in range(_REDIRECTS_MAX):
             response = await self._request(
                 method,
@@ -151,8 +149,6 @@ class Session:
         is_confined: bool,
     ) -> aiohttp.ClientResponse:
         """Send one request without following redirects."""
-        import aiohttp
-
         parts = urlsplit(url)
         server_name = None
         client = self._confined if is_confined else self._direct
@@ -236,10 +232,6 @@ def _now() -> float:
 
 
 def _client(**options: Any) -> aiohttp.ClientSession:
-    import aiohttp
-
-    from knarr.network.http_client import create_session
-
     return create_session(
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=_STALL_TIMEOUT_S),
         headers={"User-Agent": "knarr", **IDENTITY_ENCODING},
@@ -286,8 +278,6 @@ def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int) ->
 
 def verbatim_url(url: str) -> URL:
     """A URL object that aiohttp sends exactly as written. Only characters that a URL cannot contain are quoted."""
-    from yarl import URL
-
     if not urlsplit(url).netloc.isascii():
         return URL(url)  # encodes the international host name
     return URL(quote(url.partition("#")[0], safe=_SAFE_CHARACTERS, errors="surrogateescape"), encoded=True)

@@ -4,19 +4,17 @@ import os
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+lazy import aiohttp
+
 from knarr.cri_runtime.images.errors import RegistryUnavailable
 from knarr.network.http_proxy import is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
-    import aiohttp
-
     from knarr.cri_runtime.images.client.hosts import Endpoint
 
 
 def unreachable(endpoint: Endpoint, err: BaseException, what: str) -> RegistryUnavailable:
     """Return the exception for a request for ``what`` that got no valid response."""
-    import aiohttp
-
     url = urlsplit(endpoint.url)
     host = url.netloc
     cause = str(err) or type(err).__name__
@@ -71,8 +69,6 @@ def _describe_route(url: str) -> str:
 
 def _describe_secondary_error(err: aiohttp.ClientConnectorError, registry: str) -> str:
     """Describe a failure to reach a server other than the registry: its token service or its blob storage."""
-    import aiohttp
-
     server = f"{err.host}:{err.port}, to which registry {registry} refers its clients,"
     if isinstance(err, aiohttp.ClientConnectorCertificateError):
         reason = _certificate_error(err)

@@ -6,7 +6,8 @@ is not trusted: the digest of the complete blob is verified.
 """
 
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
+
+lazy import aiohttp
 
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import in_thread
@@ -16,9 +17,6 @@ from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from knarr.cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import Descriptor
 from knarr.cri_runtime.images.progress import Progress, Report
-
-if TYPE_CHECKING:
-    import aiohttp
 
 _CHUNK_BYTES = 1 << 18
 
@@ -48,8 +46,6 @@ async def download(blobs: BlobStore, remote: Remote, url: str, blob: Descriptor,
 
 async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWriter, report: Report) -> None:
     """Request the missing bytes until the blob is complete, then commit it."""
-    import aiohttp
-
     retries = Retries(ATTEMPTS)
     furthest = writer.size
     while writer.size < blob.size or not blob.size:

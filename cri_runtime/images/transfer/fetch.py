@@ -6,6 +6,8 @@ byte is hashed as it arrives, and the store never refers to unverified content.
 
 import asyncio
 
+lazy import aiohttp
+
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import gather, in_thread
 from knarr.cri_runtime.images.client.hosts import Registries
@@ -173,8 +175,6 @@ class Fetcher:
 
 async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[bytes, str]:
     """Download a manifest or index, retrying after lost connections, and return its body and content type."""
-    import aiohttp
-
     url = remote.url(f"manifests/{selector}")
     retries = Retries(ATTEMPTS)
     while True:

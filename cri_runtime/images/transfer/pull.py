@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+lazy import aiohttp
+
 from knarr.cri_runtime.images.client.hosts import Auth, Registries
 from knarr.cri_runtime.images.client.login import check_login
 from knarr.cri_runtime.images.client.remote import Remote, Session
@@ -220,8 +222,6 @@ class Puller:
         self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[Result]], report: Report
     ) -> Result:
         """Run ``work`` with each mirror, then with the registry itself, until it succeeds with one of them."""
-        import aiohttp
-
         failures: list[ImageError] = []
         endpoints = self._registries.endpoints(reference.domain, auth)
         for endpoint in endpoints:

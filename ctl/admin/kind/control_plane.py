@@ -10,6 +10,7 @@ from knarr.ctl.admin.kind.translate import Plan, to_switches
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import NEWEST, OLDEST, Binaries, Version
 from knarr.installation.release import KUBERNETES_MINOR
+lazy from knarr.ctl.local.upstream.download import nearest_version, resolve_binaries
 
 KUBERNETES_VARIABLE = "KNARR_KIND_KUBERNETES"
 LAST_REMOVALS = (1, 25)
@@ -30,8 +31,6 @@ def choose_control_plane(plan: Plan, info: Report, warn: Report) -> list[str]:
     if not reason:
         info(" • Control plane: knarr's own (a node image with a version selects that of Kubernetes)")
         return []
-    from knarr.ctl.local.upstream.download import nearest_version, resolve_binaries
-
     requested = Version.parse(plan.version)
     is_unsupported = requested is not None and not OLDEST <= requested[:2] <= NEWEST
     has_version = requested is not None and not is_unsupported

@@ -18,6 +18,10 @@ from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.formats.patterns import PatternError, search
+lazy from knarr.ctl.admin.kind.node_process import pid_of
+lazy from knarr.ctl.lib.printing.docker_format import format_rows
+lazy from knarr.ctl.lib.printing.go_template import render
+lazy from knarr.ctl.lib.printing.go_values import Fields
 
 CLUSTER_LABEL = "io.x-k8s.kind.cluster"
 ROLE_LABEL = "io.x-k8s.kind.role"
@@ -49,9 +53,6 @@ def describe(cluster: LocalCluster, node: Node) -> dict[str, Any]:
 
 def inspect(arguments: Sequence[str]) -> int:
     """Emulate ``docker inspect`` for nodes, and return the exit code. Raises CtlError."""
-    from knarr.ctl.lib.printing.go_template import render
-    from knarr.ctl.lib.printing.go_values import Fields
-
     parser = ArgumentParser("docker inspect")
     parser.add_argument("-f", "--format", default="")
     parser.add_argument("--type")
@@ -80,8 +81,6 @@ def _inspect_node(cluster: LocalCluster, node: Node, template: str) -> dict[str,
     document = describe(cluster, node)
     prints_all = template in ("", "json")
     if prints_all or re.search(r"Pid|\.(State)?\s*[}|)]", template):
-        from knarr.ctl.admin.kind.node_process import pid_of
-
         document["State"]["Pid"] = pid_of(cluster, node)
     lacking = "namespaces" if cluster.settings.uses_ptrace else "root" if cluster.layout.rootless.exists() else ""
     if lacking and (prints_all or "IPAddress" in template):
@@ -110,8 +109,6 @@ def print_list(arguments: Sequence[str]) -> bool:
 
     Return True if the output is complete, or False if the real docker should also run.
     """
-    from knarr.ctl.lib.printing.docker_format import format_rows
-
     parser = ArgumentParser("docker ps", add_help=False)
     parser.add_argument("-f", "--filter", action="append", default=[])
     parser.add_argument("-a", "--all", action="store_true")

@@ -13,6 +13,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.installation.packages import python_command
 from knarr.processes.child import start_daemon
+lazy from knarr.ctl.local.host.rootless.isolation import environment
 
 TIMEOUT_S = 60.0
 
@@ -38,9 +39,6 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         log = layout.log("engine").open("ab")
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
-    # This import is deferred because it is needed only if no engine is running yet.
-    from knarr.ctl.local.host.rootless.isolation import environment
-
     with log:
         argv = python_command(arguments(endpoint, layout.state_dir))
         child = start_daemon(argv, log, env=environment(layout) if endpoint == layout.runtime_endpoint else None)

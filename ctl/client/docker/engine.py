@@ -10,8 +10,9 @@ import socket
 
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
-from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError, unreachable
 from knarr.formats.http_head import parse_response_head
+lazy from knarr.ctl.client.docker.activation import ensure_engine
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,8 +50,6 @@ def connect(context: Context, is_listing: bool = False) -> Client:
     if path := context.listening_engine_socket():
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
-    from knarr.ctl.client.docker.activation import ensure_engine
-
     return Client(os.fspath(ensure_engine(context.layout, endpoint)))
 
 
@@ -191,8 +190,6 @@ class Client:
             connection.connect(self.path)
         except OSError as err:
             connection.close()
-            from knarr.ctl.lib.errors import unreachable
-
             raise CtlError(unreachable(f"unix://{self.path}", err.strerror)) from err
         return connection
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
+lazy from ipaddress import ip_address
 
 from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import fail
@@ -215,8 +216,6 @@ def parse_host(text: str) -> str:
 
 
 def _is_address(text: str) -> bool:
-    from ipaddress import ip_address
-
     try:
         ip_address(text)
     except ValueError:

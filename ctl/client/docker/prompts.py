@@ -4,6 +4,8 @@ from collections.abc import Collection
 
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.parsing.durations import parse_since
+lazy from knarr.formats.units import human_size
 
 
 def parse_filters(texts: Collection[str], keys: Collection[str]) -> dict[str, list[str]]:
@@ -23,8 +25,6 @@ def parse_time(text: str) -> str:
     """Convert a timestamp or a relative duration such as ``10m`` to seconds since the epoch. Raises CtlError."""
     if not text:
         return ""
-    from knarr.ctl.lib.parsing.durations import parse_since
-
     return f"{parse_since(text):.9f}"
 
 
@@ -46,7 +46,5 @@ def print_deleted(heading: str, names: Collection[str] | None) -> None:
 
 def print_prune_summary(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
     """Print what was removed, and how much space that freed."""
-    from knarr.formats.units import human_size
-
     print_deleted(heading, names)
     cli.echo(f"Total reclaimed space: {human_size(size_bytes, 4)}")

@@ -15,6 +15,8 @@ from knarr.ctl.client.images.docker_config import preference
 from knarr.ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.containers import single_id
+lazy from knarr.containers.single_id import SECURITY_OPTION
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Exit
@@ -183,18 +185,13 @@ def _explain_exit(client: Client, code: int, output: bytes, hint: Hint | None) -
     """Return ``code``, after printing a hint if the output shows why the command failed."""
     if code and hint and (advice := hint(output.decode(errors="replace"))):
         cli.echo(advice, err=True)
-    if code:
-        from knarr.containers import single_id
-
-        if single_id.has_id_failure(output.decode(errors="replace").splitlines()) and has_single_id(client):
-            cli.echo(f"note: {single_id.EXPLANATION}.", err=True)
+    if code and single_id.has_id_failure(output.decode(errors="replace").splitlines()) and has_single_id(client):
+        cli.echo(f"note: {single_id.EXPLANATION}.", err=True)
     return code
 
 
 def has_single_id(client: Client) -> bool:
     """Return whether the engine reports that its user namespace maps only one UID."""
-    from knarr.containers.single_id import SECURITY_OPTION
-
     with suppress(CtlError):
         return SECURITY_OPTION in (client.info().get("SecurityOptions") or ())
     return False

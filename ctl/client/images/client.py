@@ -7,6 +7,7 @@ which have the same interface.
 from knarr.protos.knarr import images_plain_pb2
 from knarr.rpc.blocking_client import Service
 from knarr.rpc.lite_protobuf import load_protos
+lazy from knarr.ctl.client.images.credentials import find_login
 
 _CONTRACT = load_protos(images_plain_pb2)
 
@@ -28,8 +29,6 @@ class _Images(Service, ImagesStub):
     def Pull(self, request: pb.PullRequest, /, **options: object) -> StreamCall[pb.Progress]:
         """Pull an image, using the stored credentials if the request contains none."""
         if "auth" not in vars(request):
-            from knarr.ctl.client.images.credentials import find_login
-
             login = find_login(request.image)
             if login is not None:
                 request.auth = pb.Auth(**vars(login))

@@ -5,6 +5,7 @@ from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
 from knarr.ctl.lib.errors import RpcErrorTranslator
 from knarr.ctl.lib.parsing import cli
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.containers.image_replication import replicate_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -51,8 +52,6 @@ def run_with_images(
     endpoint = context.ensure_runtime(is_listing)
     names = run_blocking(_run(function, endpoint, values))
     if names and (others := context.neighbors()):
-        from knarr.containers.image_replication import replicate_images
-
         with RpcErrorTranslator(endpoint):
             run_blocking(replicate_images(endpoint, others, names))
 

@@ -6,6 +6,7 @@ containers-auth.json(5) for podman's files, in which a login may be for a part o
 
 import os
 from types import SimpleNamespace
+lazy import subprocess
 
 from knarr.containers.image_names import (
     DOCKER_HUB,
@@ -18,6 +19,9 @@ from knarr.containers.image_names import (
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.storage.user_files import read_repeatably
+lazy from knarr.formats.go_json import Map, loads
+lazy from knarr.formats.redaction import redact
+lazy from knarr.formats.text import decode_verbatim
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -150,10 +154,6 @@ def read_config_or_warn(path: str) -> dict[str, Any]:
 
 
 def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
-    # These imports are deferred to save time, because most users have no Docker configuration file.
-    from knarr.formats.go_json import Map, loads
-    from knarr.formats.text import decode_verbatim
-
     login = dict.fromkeys(("auth", "username", "password", "identitytoken", "registrytoken"), str)
     schema = {
         "auths": Map(login),
@@ -258,8 +258,6 @@ def query_helper(helper: str, registry: str) -> Login | None:
             reason = "" if words.startswith("{") else f": {words[-1000:]}"  # JSON may have a credential
             warn_once(f"docker-credential-{helper} failed for {registry}{reason}")
         return None
-    from knarr.formats.go_json import loads
-
     try:
         login = loads(output, {"Username": str, "Secret": str})
         username = str(login["Username"])
@@ -273,8 +271,6 @@ def query_helper(helper: str, registry: str) -> Login | None:
 
 def warn_once(text: str) -> None:
     """Print a warning, unless this process has already printed the same text."""
-    from knarr.formats.redaction import redact
-
     if text not in _warned:
         _warned.add(text)
         cli.echo(f"warning: {redact(text)}", err=True)
@@ -282,8 +278,6 @@ def warn_once(text: str) -> None:
 
 def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:
     """Run a credential helper, and return its exit code and output. Raises CtlError if it cannot be run."""
-    import subprocess  # here, because nothing else needs it
-
     program = f"docker-credential-{helper}"
     if "/" in helper:
         raise CtlError(f"config.json names the helper {program}, which is not a valid program name")

@@ -13,6 +13,7 @@ from knarr.ctl.client.images.credentials import (
     warn_once,
 )
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.formats.go_json import normalize
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,8 +28,6 @@ def preference(key: str) -> str:
     path = docker_config_file()
     if not (config := read_config_or_warn(path)):
         return ""
-    from knarr.formats.go_json import normalize
-
     value = normalize(config, {key: str}).get(key) or ""
     if not isinstance(value, str):
         warn_once(f"{path}: {key} must be a string")

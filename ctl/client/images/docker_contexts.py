@@ -4,9 +4,13 @@ Source: docs.docker.com, "Docker contexts", and the files that ``docker context 
 """
 
 import os
+lazy from contextlib import suppress
+lazy from hashlib import sha256
+lazy from pathlib import Path
 
 from knarr.ctl.client.images.credentials import docker_config_file, read_config, warn_once
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.storage.moved_paths import rewrite_json
 
 # ruff: noqa: PTH120
 # Importing pathlib takes longer than most commands that need this module.
@@ -16,8 +20,6 @@ DEFAULT_HOST = "unix:///var/run/docker.sock"
 
 def context_file(name: str) -> str:
     """The path of the file that describes a context."""
-    from hashlib import sha256
-
     return f"{os.path.dirname(docker_config_file())}/contexts/meta/{sha256(os.fsencode(name)).hexdigest()}/meta.json"
 
 
@@ -36,10 +38,6 @@ def selects(name: str, engine_socket: str) -> bool:
 
 def redirect_contexts(old_socket: str, new_socket: str) -> None:
     """Point the Docker contexts that use ``old_socket`` at ``new_socket``, after the state directory has moved."""
-    from contextlib import suppress
-    from pathlib import Path
-
-    from knarr.storage.moved_paths import rewrite_json
 
     def edit(context: dict[str, dict[str, dict[str, str]]]) -> object:
         endpoint = context["Endpoints"]["docker"]

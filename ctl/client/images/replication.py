@@ -7,6 +7,7 @@ from knarr.containers.image_names import familiar
 from knarr.containers.image_replication import is_knarr_runtime, replicate_images
 from knarr.ctl.client.images.client import images_at, pb
 from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator
+lazy from knarr.containers import containerd
 
 
 async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
@@ -30,8 +31,6 @@ async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path |
 async def ids_by_name(endpoint: str) -> dict[str, str]:
     """Map the name of each image in a runtime to its ID. The IDs are empty strings for an external runtime."""
     if not is_knarr_runtime(endpoint):
-        from knarr.containers import containerd
-
         try:
             names = containerd.images(endpoint)
         except OSError as err:

@@ -5,12 +5,15 @@ from knarr.control.api.kinds import KNOWN
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.control.api.custom.definitions import kinds_of
+lazy from knarr.control.api.gateway.names import GROUP
+lazy from knarr.control.client import Client
+lazy from knarr.control.client.http.discovery import synthesize_definitions
+lazy from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from knarr.control.client import Client
 
 
 class KindDiscovery:
@@ -41,8 +44,6 @@ class KindDiscovery:
                 raise
 
     async def _learn(self, name: str) -> None:
-        from knarr.control.client import Client
-
         async with self._context.client(blocking=True) as client:
             if await client.learn(name) or not await _has_aggregated_apis(client):
                 return
@@ -55,16 +56,11 @@ class KindDiscovery:
 
 async def discover_gateway_api(client: Client) -> None:
     """Register the server's Gateway API kinds."""
-    from knarr.control.api.gateway.names import GROUP
-
     await discover_kinds(client, lambda group: group == GROUP)
 
 
 async def discover_kinds(client: Client, is_selected: Callable[[str], bool]) -> None:
     """Register the custom kinds of the selected API groups using discovery data, which is much smaller than CRDs."""
-    from knarr.control.api.custom.definitions import kinds_of
-    from knarr.control.client.http.discovery import synthesize_definitions
-
     served = [item for item in await client.resources() if is_selected(item.type.api_version.rpartition("/")[0])]
     for resource in served:
         resource.message = ""
@@ -74,8 +70,6 @@ async def discover_kinds(client: Client, is_selected: Callable[[str], bool]) -> 
 
 async def _has_aggregated_apis(client: Client) -> bool:
     """Whether a cluster accessed over gRPC has aggregated API services, whose kinds only its HTTP API serves."""
-    from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
-
     if client.is_http:
         return False
     try:

@@ -2,12 +2,11 @@
 
 from knarr.control.client import Client
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.ctl.client.objects import client_insight
 
 
 async def explain_object(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
     """Explain an object's state on any Kubernetes cluster. ``client`` must be a blocking client. Raises ApiError."""
     if client.is_http and not request.verb:
-        from knarr.ctl.client.objects import client_insight
-
         return await client_insight.why(client, request)
     return await client.why(request)

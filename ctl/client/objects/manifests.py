@@ -16,6 +16,13 @@ from knarr.ctl.lib.console.text_files import SUFFIXES, download, read_stdin, rea
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import NAMES as KUSTOMIZATIONS
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.control.api.custom.definitions import kinds_of
+lazy from knarr.control.api.custom.status import accept_names
+lazy from knarr.control.api.defaults import set_defaults
+lazy from knarr.control.api.formats.selectors import parse_labels
+lazy from knarr.control.api.validation import validate
+lazy from knarr.ctl.lib.globs import glob
+lazy from knarr.ctl.lib.kustomize.build import build
 
 KUSTOMIZE = "kustomize.config.k8s.io/"
 HEAD_BYTES = 4 << 20
@@ -89,8 +96,6 @@ def read_manifests(
         raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
     if not selector:
         return manifests
-    from knarr.control.api.formats.selectors import parse_labels
-
     labels = parse_labels(selector)
     return [manifest for manifest in manifests if labels.matches(manifest.obj.metadata.labels)]
 
@@ -101,8 +106,6 @@ def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterato
             yield name, name.text
             continue
         if isinstance(name, Kustomization):
-            from knarr.ctl.lib.kustomize.build import build
-
             yield f"the kustomization {name}", build(Path(name), sources)
             continue
         if name.startswith(("http://", "https://")):
@@ -119,8 +122,6 @@ def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterato
 
 def _paths(path: Path, recursive: bool) -> list[Path]:
     if not path.exists():
-        from knarr.ctl.lib.globs import glob
-
         # This is a quoted pattern, which the shell did not expand. Unlike in kubectl, [!a] negates a class as well.
         if matches := glob(str(path).replace("[!", "[^")):
             return [file for match in matches for file in _paths(match, recursive)]
@@ -161,11 +162,6 @@ def _parse(name: str, text: str, validation: str) -> list[Manifest]:
 
 def _register_custom_kinds(text: str) -> None:
     """Register the custom kinds that a manifest defines, because any file may contain objects of these kinds."""
-    from knarr.control.api.custom.definitions import kinds_of
-    from knarr.control.api.custom.status import accept_names
-    from knarr.control.api.defaults import set_defaults
-    from knarr.control.api.validation import validate
-
     documents = yaml_documents(text, warn=ignore_warning)
     for data in documents:  # the items of a List are appended during the loop
         if isinstance(data, dict) and str(data.get("kind")).endswith("List") and isinstance(data.get("items"), list):

@@ -11,6 +11,10 @@ from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.flags import FORMATS
 from knarr.ctl.lib.printing.templates import fill
+lazy from knarr.control.api.custom.status import warnings_of
+lazy from knarr.control.api.formats import jsonpath, quantity
+lazy from knarr.control.api.serialization.encode import to_json, without_managed_fields
+lazy from knarr.control.commands import kyaml
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -83,8 +87,6 @@ def format_objects(output: Output, objects: Sequence[Any], as_list: bool, header
 
 def document_of(output: Output, obj: ApiObject) -> dict[str, Any]:
     """Convert an object to JSON data. As in kubectl, YAML and JSON output omit managedFields by default."""
-    from knarr.control.api.serialization.encode import to_json, without_managed_fields
-
     if output.form in DOCUMENTS and not output.owners:
         return without_managed_fields(obj)
     return to_json(obj)
@@ -97,16 +99,12 @@ def format_document(output: Output, document: dict[str, Any], headers: bool = Tr
     if output.form == "yaml":
         return to_yaml(document)
     if output.form == "kyaml":
-        from knarr.control.commands import kyaml
-
         return kyaml.dump(document)
     return fill(output.form, output.argument, document, headers)
 
 
 def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
     """Return the key function for ``--sort-by``. Missing values sort first, then numbers and quantities, then text."""
-    from knarr.control.api.formats import jsonpath
-    from knarr.control.api.serialization.encode import to_json
 
     def key(obj: ApiObject) -> tuple[int, Any]:
         try:
@@ -121,8 +119,6 @@ def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
 def _rank(value: Any) -> tuple[int, Any]:
     if isinstance(value, (int, float)):
         return (1, value)
-    from knarr.control.api.formats import jsonpath, quantity
-
     try:
         return (1, quantity.parse(value))
     except quantity.QuantityError, TypeError:
@@ -140,8 +136,6 @@ def warnings_about(obj: Any) -> str:
     """Return warning lines about the parts of a CRD that the server ignores, or "" for any other kind."""
     if by_message(obj).native != "CustomResourceDefinition":
         return ""
-    from knarr.control.api.custom.status import warnings_of
-
     return "".join(f"Warning: {text}\n" for text in warnings_of(obj))
 
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.formats.selectors import selector_of
-from knarr.control.api.kinds import by_name
+from knarr.control.api.kinds import KINDS, by_name
 from knarr.control.client import Client, errors
 from knarr.control.commands.listing import list_all
 from knarr.ctl.client.objects.resources import full_name, one_object
@@ -63,8 +63,6 @@ async def resolve_pod(
 
 async def pods_of(client: Client, obj: ApiObject) -> list[core.Pod]:
     """The pods that ``obj`` selects. Raises CtlError if it has no selector."""
-    from knarr.control.api.kinds import KINDS
-
     pods = next(kind for kind in KINDS if kind.kind == "Pod")
     return await list_all(client, pods, obj.metadata.namespace, selector_text(obj))
 

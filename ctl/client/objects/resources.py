@@ -11,6 +11,7 @@ from knarr.control.api.kinds import UnknownKind, by_message, by_name, in_categor
 from knarr.control.commands.messages import format_name
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.parser import FILES
+lazy from knarr.ctl.lib.parsing.docker_hints import TYPES
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -82,8 +83,6 @@ def resolve_kind(word: str) -> Kind:
         text = f'the server doesn\'t have a resource type "{word}"'
         if advice := missing_type_hint(word):
             raise CtlError(f"{text}: {advice}") from err
-        from knarr.ctl.lib.parsing.docker_hints import TYPES
-
         if hint := TYPES.get(word.lower().removesuffix("s")):
             raise MisspelledType(f"{text}: {hint}") from err
         if err.suggestion:

@@ -14,6 +14,8 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.resources import Request, apply_namespace, parse_requests
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.flags import refuse_with, selection, warn_ignored
+lazy from knarr.control.api.formats.selectors import parse_labels
+lazy from knarr.ctl.client.objects.manifests import read_manifests
 
 __all__ = ["Target", "find_targets", "requests_of", "selection"]
 
@@ -93,8 +95,6 @@ def requests_of(
         raise CtlError(
             "when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well"
         )
-    from knarr.ctl.client.objects.manifests import read_manifests
-
     namespace = context.current_namespace()
     explicit = context.namespace is not None
     objects = [
@@ -106,8 +106,6 @@ def requests_of(
 
 async def _filter_by_labels(client: Client, targets: Sequence[Target], selector: str) -> list[Target]:
     """Return the targets whose live labels match ``selector``. Raises NotFound if a target does not exist."""
-    from knarr.control.api.formats.selectors import parse_labels
-
     labels = parse_labels(selector)
     return [
         target

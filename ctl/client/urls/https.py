@@ -13,6 +13,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import ca_directory, dev_ports
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.network.forwarded_ports import LOCALHOST
+lazy from knarr.network.local_ca import ensure_ca
 
 SETTLE_S = 1.0
 """How long to keep waiting for the preferred HTTPS port once the fallback port is open."""
@@ -53,8 +54,6 @@ class HttpsPorts:
         raise Unreachable(", and ".join(failures))
 
     def _load_ca(self) -> None:
-        from knarr.network.local_ca import ensure_ca
-
         self.ca = ensure_ca(ca_directory(self._layout))
         self._tls = ssl.create_default_context(cadata=self.ca.pem)
 

@@ -13,6 +13,7 @@ from knarr.containers import interception
 from knarr.network.loopback.servers import servers_of_pod
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of
+lazy from knarr.protos.cri import runtime_pb2 as cri
 
 TIMEOUT_S = 5.0
 
@@ -64,8 +65,6 @@ def _running_ids(pod: Pod) -> list[str]:
 
 async def _find_info(container_id: str, runtimes: Sequence[str]) -> dict[str, Any]:
     """Return a container's details. Their "pid" is 0 if it has exited, and is missing if no runtime reports one."""
-    from knarr.protos.cri import runtime_pb2 as cri
-
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])
     request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
     for runtime in runtimes:

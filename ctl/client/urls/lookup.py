@@ -15,6 +15,15 @@ from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target,
 from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local, proxy_request_dir
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.control.client import errors
+lazy from knarr.ctl.client.docker.engine import connect, path_of
+lazy from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+lazy from knarr.ctl.client.objects.resources import one_object
+lazy from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
+lazy from knarr.ctl.client.urls.container import Container
+lazy from knarr.ctl.local.state.layout import Layout
+lazy from knarr.protos.k8s.core_v1_pb2 import Service
+lazy from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
@@ -107,8 +116,6 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
 
 def forwarder_report_dir(state_dir: Path) -> Path | None:
     """Return the directory where a rootless cluster lists its forwarded ports, or None if no forwarding is needed."""
-    from knarr.ctl.local.state.layout import Layout
-
     layout = Layout(state_dir)
     is_rootless = os.geteuid() != 0 and os.access(layout.rootless, os.F_OK)
     return layout.logs if is_rootless or os.access(layout.ptrace, os.F_OK) else None
@@ -119,11 +126,6 @@ async def find_type(context: Context, name: str) -> str:
 
     Raises CtlError.
     """
-    from knarr.control.client import errors
-    from knarr.ctl.client.docker.engine import connect, path_of
-    from knarr.protos.k8s.core_v1_pb2 import Service
-    from knarr.protos.k8s.networking_v1_pb2 import Ingress
-
     cause = ""
     try:
         async with context.client(blocking=True) as client:
@@ -149,10 +151,6 @@ async def object_urls(
 
     Call this through ``run_blocking``, without an event loop.
     """
-    from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
-    from knarr.ctl.client.objects.resources import one_object
-    from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
-
     namespace = context.current_namespace()
     server = context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
@@ -187,9 +185,6 @@ async def object_urls(
 
 async def container_urls(context: Context, name: str, every: bool, timeout_s: float) -> list[Url]:
     """The URLs of a container's published ports. Run it with ``run_blocking``."""
-    from knarr.ctl.client.docker.engine import connect
-    from knarr.ctl.client.urls.container import Container
-
     subject = Container(connect(context), name)
     report_dir = forwarder_report_dir(context.layout.state_dir)
     advice = "For details, run: " + for_engine(f"ctl container logs {name}", context)

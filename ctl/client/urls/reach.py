@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
 from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
@@ -100,8 +101,6 @@ class Shell:
 
         An object's fallback addresses are only probed if its first address fails.
         """
-        from concurrent.futures import ThreadPoolExecutor  # imported late: 'ctl url' does not need it
-
         with ThreadPoolExecutor(PARALLEL_MAX) as pool:
 
             def check(places: list[Socket]) -> None:

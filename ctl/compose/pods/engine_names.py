@@ -9,6 +9,7 @@ from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import containers_of
+lazy from knarr.ctl.dev.targets.origin import project_id
 
 
 def exists_on_engine(client: Client, name: str) -> bool:
@@ -27,8 +28,6 @@ def name_with_namespace(client: Client, name: str, directory: Path) -> str:
     running = running_projects(client, directory)
     if len(running) != 1 or exists_on_engine(client, name):
         return ""
-    from knarr.ctl.dev.targets.origin import project_id
-
     [(other, identity)] = running.items()
     # The ID tells the project shop in the namespace test from a project that is itself named shop-test.
     namespace = other.removeprefix(f"{name}-")

@@ -5,16 +5,15 @@ Every Compose command loads this module while any project is on pods, so the lar
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.compose.pods.choice import choose_place, describe_manifests, find_copy, group_copies
 from knarr.ctl.compose.pods.engine_names import exists_on_engine, running_projects
 from knarr.ctl.compose.pods.listing import Listing
 from knarr.ctl.dev.targets.origin import Origin, read_identity
-
-if TYPE_CHECKING:
-    from knarr.ctl.compose.pods.project import PodProject
+lazy from knarr.ctl.compose.pods.project import PodProject
+lazy from knarr.ctl.dev.first_run.answers import read_answers
+lazy from knarr.ctl.dev.targets.existing import find_engine
 
 
 def find_on_pods(
@@ -39,15 +38,11 @@ def find_on_pods(
         warn(warning)
     if not copy:
         return None
-    from knarr.ctl.compose.pods.project import PodProject
-
     return PodProject(context, listing.client, copy, is_unambiguous=not warning and copy.namespace == namespace)
 
 
 def _is_on_engine(context: Context, origin: Origin, name: str, directory: Path | None) -> bool:
     """Return whether the project also exists on the engine, where ``ctl dev`` may have given it another name."""
-    from knarr.ctl.dev.targets.existing import find_engine
-
     engine = find_engine(context, origin)
     if not engine:
         return False
@@ -57,8 +52,6 @@ def _is_on_engine(context: Context, origin: Origin, name: str, directory: Path |
 
 def all_on_pods(context: Context, listing: Listing) -> list[PodProject]:
     """Return all Compose projects that ``ctl dev`` has deployed on pods."""
-    from knarr.ctl.compose.pods.project import PodProject
-
     return [PodProject(context, listing.client, copy) for copy in group_copies(listing.objects)]
 
 
@@ -68,6 +61,4 @@ def answered_variables(listing: Listing, directories: Sequence[Path]) -> dict[st
     directory = next((path for path in directories if path in deployed), None)
     if not directory:
         return {}
-    from knarr.ctl.dev.first_run.answers import read_answers
-
     return read_answers(directory).variables

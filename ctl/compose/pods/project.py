@@ -33,6 +33,7 @@ from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.ctl.dev.targets import down
 
 POLL_S = 0.1
 
@@ -153,8 +154,6 @@ class PodProject:
 
     def down(self, project: Project | None, names: Sequence[str], deletes_data: bool, removes_orphans: bool) -> None:
         """Delete the project like ``ctl dev --down``. Raises CtlError if that differs from what was requested."""
-        from knarr.ctl.dev.targets import down
-
         dev = self.copy.dev_command
         if deletes_data and not (project and self.is_unambiguous and self._defines_all_data(project)):
             self.refuse(f"To delete it with all its volumes, run '{dev} --down --volumes --run-on pods'")

@@ -1,6 +1,7 @@
 """Writes bytes to a descriptor."""
 
 import os
+lazy import select
 
 
 def write_all(fd: int, data: bytes) -> None:
@@ -10,6 +11,4 @@ def write_all(fd: int, data: bytes) -> None:
         try:
             view = view[os.write(fd, view) :]
         except BlockingIOError:  # another process that shares stdout made it non-blocking
-            import select
-
             select.select([], [fd], [])

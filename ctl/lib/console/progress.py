@@ -4,13 +4,14 @@ import sys
 
 from knarr.ctl.lib.messages import format_message
 from knarr.ctl.lib.sanitize import printable
+lazy from knarr.ctl.lib.console.tty_progress import LiveSteps
+lazy from knarr.formats.units import human_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import SimpleNamespace
     from typing import TextIO
 
-    from knarr.ctl.lib.console.tty_progress import LiveSteps
     from knarr.protos.knarr.images_pb2 import Progress
 
 
@@ -66,8 +67,6 @@ def _state(progress: Progress | SimpleNamespace) -> str:
     word = _STATUS_LABELS.get(progress.status, progress.status)
     if progress.status not in ("downloading", "unpacking", "pushing") or not progress.total_bytes:
         return word
-    from knarr.formats.units import human_size
-
     done = min(progress.current_bytes / progress.total_bytes, 1)
     bar = ("=" * int(done * _BAR_CHARACTERS) + ">").ljust(_BAR_CHARACTERS + 1)[: _BAR_CHARACTERS + 1]
     return f"{word} [{bar}] {human_size(progress.current_bytes)}/{human_size(progress.total_bytes)}"
@@ -76,8 +75,6 @@ def _state(progress: Progress | SimpleNamespace) -> str:
 def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:
     """Return the build progress display for ``style``, which is ``tty``, ``plain`` or ``auto``."""
     if style == "tty" or (style == "auto" and out.isatty() and not quiet):
-        from knarr.ctl.lib.console.tty_progress import LiveSteps
-
         return LiveSteps(out, explain)
     return Steps(out, quiet, explain)
 
@@ -105,8 +102,6 @@ class Steps:
                 if self._explain:
                     self._print_for_step(progress, f" ---> Cache miss: {progress.text}")
             case "working":
-                from knarr.formats.units import human_size  # few builds need it
-
                 size = human_size(progress.current_bytes)
                 self._print_for_step(progress, f" ---> {progress.text.capitalize()}: {size}")
             case "failed":

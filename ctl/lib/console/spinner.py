@@ -7,6 +7,8 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 
+lazy from knarr.formats.units import human_size
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -33,8 +35,6 @@ class Upload:
             yield piece
 
     def __str__(self) -> str:
-        from knarr.formats.units import human_size
-
         return f"{self._text}: {human_size(self._sent_bytes)}" if self._sent_bytes else self._text
 
 

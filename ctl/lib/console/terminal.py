@@ -19,12 +19,11 @@ import termios
 import tty
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy import asyncio
 
 from knarr.ctl.lib.console.fd_output import write_all
-
-if TYPE_CHECKING:
-    import asyncio
+lazy from knarr.installation.portable import can_poll
 
 __all__ = ["WindowSize", "raw_terminal", "read_input", "window_sizes", "write_all"]
 
@@ -81,8 +80,6 @@ async def window_sizes(fd: int = 1) -> AsyncIterator[WindowSize]:
     If the size changes faster than it is consumed, only the latest is yielded. Installs the process's SIGWINCH handler,
     so only one iteration may run at a time, in the main thread.
     """
-    import asyncio  # here, so that commands which only write start faster
-
     changed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGWINCH, changed.set)
@@ -115,10 +112,6 @@ async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
 
 
 async def _readable(fd: int) -> None:
-    import asyncio
-
-    from knarr.installation.portable import can_poll
-
     if not can_poll(fd):
         return
     loop = asyncio.get_running_loop()

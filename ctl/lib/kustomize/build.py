@@ -21,6 +21,7 @@ from knarr.ctl.lib.kustomize.steps import Settings, apply_builtin, apply_fields
 from knarr.ctl.lib.kustomize.variables import Variable, declare, substitute
 from knarr.ctl.lib.kustomize.yaml_loader import load
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.ctl.lib.kustomize.external import build_externally
 
 KUSTOMIZATION = "Kustomization"
 COMPONENT = "Component"
@@ -66,8 +67,6 @@ def build(path: Path, sources: set[Path] | None = None) -> str:
     except RecursionError:
         raise CtlError(f"{path}: its directories or objects are nested too deeply") from None
     except KustomizeError as refusal:
-        from knarr.ctl.lib.kustomize.external import build_externally
-
         return build_externally(directory, refusal)
 
 

@@ -18,6 +18,7 @@ attributes are click's, but click is imported only for help: it takes longer to 
 """
 
 import sys
+lazy from pathlib import Path
 
 from knarr.ctl.lib.messages import format_message
 from knarr.ctl.lib.sanitize import printable
@@ -25,7 +26,6 @@ from knarr.ctl.lib.sanitize import printable
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from pathlib import Path
     from typing import Any
 
     Function = Callable[..., Any]
@@ -39,8 +39,6 @@ NUMBERS = {"int": int, "float": float}
 
 def PATH(text: str) -> Path:
     """Convert a command-line value to a pathlib.Path."""
-    from pathlib import Path
-
     return Path(text)
 
 

@@ -3,6 +3,7 @@
 import re
 import time
 from contextlib import suppress
+lazy from datetime import datetime
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.formats import units
@@ -22,8 +23,6 @@ def parse_since(text: str) -> float:
     The value may be a Unix timestamp, a duration before now such as ``42m``, or an ISO 8601 time, which defaults to the
     local time zone.
     """
-    from datetime import datetime
-
     if not text:
         return 0.0
     if re.fullmatch(r"\d+(\.\d+)?", text):

@@ -5,9 +5,14 @@ short command's time. Only help pages and password prompts load it.
 """
 
 import os
+lazy import csv
+lazy from difflib import get_close_matches
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.cli import Choice, Command, Group, Ignored, Parameter, echo
+lazy from knarr.control.api.kinds import UnknownKind, by_name
+lazy from knarr.ctl.lib.parsing import cluster_hints, docker_hints
+lazy from knarr.ctl.lib.parsing.docker_hints import docker_alternative
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -155,8 +160,6 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -
 
 def _option_hint(command: Command | Group, path: Sequence[str], name: str) -> str:
     """Return a hint for an unknown option. Docker-style commands never suggest kubectl's global options."""
-    from knarr.ctl.lib.parsing.docker_hints import docker_alternative
-
     hint = _replacement_hint(path, name)
     if alternative := docker_alternative(path):
         options = [option for option in _names(command.parameters) if option.startswith("--")]
@@ -166,14 +169,10 @@ def _option_hint(command: Command | Group, path: Sequence[str], name: str) -> st
 
 def _replacement_hint(path: Sequence[str], name: str) -> str:
     """Return a hint if ``name`` is another tool's command or option, or a kind or file name used as a command."""
-    from knarr.ctl.lib.parsing import cluster_hints, docker_hints
-
     hint = cluster_hints.advice(path, name) or docker_hints.advice(path, name)
     if name.endswith(FILES):
         hint = f"specify files with -f, as in -f {name}"
     if not hint and not path and not name.startswith("-"):
-        from knarr.control.api.kinds import UnknownKind, by_name
-
         try:
             by_name(name)
             hint = f"use 'ctl get {name}'"
@@ -183,8 +182,6 @@ def _replacement_hint(path: Sequence[str], name: str) -> str:
 
 
 def _suggestion(name: str, known: Sequence[str], cutoff: float = 0.6) -> str:
-    from difflib import get_close_matches
-
     matches = get_close_matches(name, known, 1, cutoff)
     return f"; did you mean {matches[0]}?" if matches else ""
 
@@ -304,8 +301,6 @@ def _split_list(parameter: Parameter, text: str) -> list[str]:
         return [text]
     if '"' not in text:
         return text.split(",") if text else []
-    import csv
-
     try:
         return next(csv.reader([text], strict=True))
     except csv.Error as err:

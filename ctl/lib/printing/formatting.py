@@ -6,11 +6,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+lazy import yaml
+lazy from google.protobuf.json_format import MessageToDict
+
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import CRICTL
 from knarr.ctl.lib.printing.table import render as render_table
 from knarr.formats.units import human_duration
+lazy from knarr.ctl.lib.printing.go_template import render
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -53,15 +57,11 @@ def go_time(nanoseconds: int) -> str:
 
 def to_dict(message: Message) -> dict[str, Any]:
     """A message as protobuf JSON, including default values."""
-    from google.protobuf.json_format import MessageToDict
-
     return MessageToDict(message, always_print_fields_with_no_presence=True)
 
 
 def fields_set(message: Message) -> dict[str, Any]:
     """Convert a protobuf message to a dict, keeping the .proto field names and omitting unset fields."""
-    from google.protobuf.json_format import MessageToDict
-
     return MessageToDict(message, preserving_proto_field_name=True)
 
 
@@ -82,12 +82,8 @@ def print_data(data: object, form: str, sort: bool = False) -> None:
     if form == "json":
         cli.echo(json.dumps(data, indent=2, sort_keys=sort, ensure_ascii=False))
     elif form == "yaml":
-        import yaml
-
         cli.echo(yaml.safe_dump(data, sort_keys=True, allow_unicode=True), nl=False)
     elif form.startswith("go-template="):
-        from knarr.ctl.lib.printing.go_template import render
-
         cli.echo(render(form.removeprefix("go-template="), data), raw=True)
     else:
         raise CtlError(f'unsupported output format "{form}": use json, yaml or table')

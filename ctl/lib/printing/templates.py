@@ -3,7 +3,15 @@
 This module is pure (it does no I/O).
 """
 
+lazy import json
+
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.control.api.formats import jsonpath
+lazy from knarr.ctl.lib.printing.go_format import sprint
+lazy from knarr.ctl.lib.printing.go_template import render
+lazy from knarr.ctl.lib.printing.go_values import Fields, Int64
+lazy from knarr.ctl.lib.printing.table import GAP, KUBECTL
+lazy from knarr.ctl.lib.printing.tabwriter import layout
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,25 +23,13 @@ def fill(form: str, template: str, document: dict[str, Any], headers: bool) -> s
     if form == "custom-columns":
         return _columns(template, document["items"] if document["kind"] == "List" else [document], headers)
     if form == "jsonpath":
-        from knarr.control.api.formats import jsonpath
-
         return jsonpath.render(template, document)
     if form == "jsonpath-as-json":
-        from knarr.control.api.formats import jsonpath
-
         return "".join(f"{jsonpath.to_json(values, indent=4)}\n" for values in jsonpath.evaluate(template, document))
-    import json
-
-    from knarr.ctl.lib.printing.go_template import render
-    from knarr.ctl.lib.printing.go_values import Fields, Int64
-
     return render(template, json.loads(json.dumps(document), object_hook=Fields, parse_int=Int64))
 
 
 def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> str:
-    from knarr.ctl.lib.printing.table import GAP, KUBECTL
-    from knarr.ctl.lib.printing.tabwriter import layout
-
     columns = [_column(part) for part in specification.split(",")]
     rows = [[_cell(path, item) for _, path in columns] for item in items]
     if headers:
@@ -44,8 +40,6 @@ def _columns(specification: str, items: list[dict[str, Any]], headers: bool) -> 
 
 
 def _column(part: str) -> tuple[str, str]:
-    from knarr.control.api.formats import jsonpath
-
     name, colon, path = part.partition(":")
     if not colon:
         raise CtlError(f'"{part}" is not a column: write NAME:.path.to.field')
@@ -54,9 +48,6 @@ def _column(part: str) -> tuple[str, str]:
 
 
 def _cell(path: str, item: dict[str, Any]) -> str:
-    from knarr.control.api.formats import jsonpath
-    from knarr.ctl.lib.printing.go_format import sprint
-
     try:
         values = jsonpath.find(path, item)
     except jsonpath.JSONPathError:  # such as a list that is too short in this object

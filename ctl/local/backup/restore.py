@@ -18,6 +18,8 @@ from knarr.raftstore import snapshot
 from knarr.raftstore.config import Config
 from knarr.raftstore.errors import StorageError
 from knarr.storage.files import replace_file
+lazy from knarr.ctl.local.external_etcd import ownership
+lazy from knarr.ctl.local.external_etcd.transfer import is_copied, write_objects
 
 
 class PodRange:
@@ -79,9 +81,6 @@ def initialize_store(file: Path, data_dir: Path, settings: Settings, edit: snaps
 
 def _fill_etcd(cluster: LocalCluster, unpacked: Path, edit: snapshot.Edit, files: etcd.Files, restorer: str) -> None:
     """Write the backup's objects to an external etcd, which must be empty. Raises LocalClusterError, StorageError."""
-    from knarr.ctl.local.external_etcd import ownership
-    from knarr.ctl.local.external_etcd.transfer import is_copied, write_objects
-
     (unpacked / "database").mkdir()
     pairs = filter(is_copied, snapshot.pairs(unpacked / STORE, unpacked / "database"))
     objects = [edited for pair in pairs if (edited := edit(pair.key, pair.value))]

@@ -9,9 +9,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from knarr.ctl.local.doctor.finding import Check, Finding, Level, Result, cannot_import, run_checks
+lazy from knarr.ctl.local.doctor.facts import Facts
 
 if TYPE_CHECKING:
-    from knarr.ctl.local.doctor.facts import Facts
     from knarr.ctl.local.state.layout import Layout
     from knarr.ctl.local.state.settings import Settings
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 def examine(checks: Iterable[Check], layout: Layout, settings: Settings | None = None) -> list[Result]:
     """Run checks on this host, for the cluster in ``layout``. Every failure becomes a finding."""
     try:
-        from knarr.ctl.local.doctor.facts import Facts
+        collect_facts = Facts  # the first use imports it
     except Exception as err:
         return [Result("python-dependencies", cannot_import(err))]
-    return run_checks(checks, Facts(layout, settings))
+    return run_checks(checks, collect_facts(layout, settings))
 
 
 def find_obstacles(layout: Layout) -> list[Result]:

@@ -4,6 +4,7 @@ import errno
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
+lazy import traceback
 
 from knarr.ctl.lib.libraries import library_remedy
 from knarr.ctl.local.doctor.errors import FactUnavailable
@@ -114,8 +115,6 @@ def cannot_import(cause: BaseException) -> Finding:
 
 def _describe(err: BaseException) -> str:
     """Format an exception as one line, including the file and line that raised it."""
-    import traceback
-
     frames = [frame for frame in traceback.extract_tb(err.__traceback__) if not frame.filename.startswith("<")]
     place = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
     return f"{type(err).__name__}: {' '.join(str(err).split())}{place}"

@@ -27,6 +27,7 @@ from knarr.linux import procfs, unmounting
 from knarr.linux.constants import RTPROT_PODS
 from knarr.linux.netlink import Netlink, NetlinkError, Request
 from knarr.network import tunnels
+lazy from knarr.control.kubelet.logs.paths import remove_logs
 
 LOCAL_TABLE, RTPROT_PROXY = 255, 75
 RTM_DELROUTE = 25
@@ -90,8 +91,6 @@ def unmount_volumes(layout: Layout) -> None:
 
 def remove_pod_logs(layout: Layout) -> None:
     """Remove pod logs that are outside the node's own directories. They are found by the pods' uids."""
-    from knarr.control.kubelet.logs.paths import remove_logs  # imported late: it is large and rarely needed
-
     pods = layout.kubelet / "pods"
     if pods.is_dir():
         for pod in [*pods.iterdir()]:

@@ -7,21 +7,19 @@ from urllib.parse import urlsplit
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import STORE_CLIENT, Layout
 from knarr.ctl.local.state.settings import PORTS, store_of
+lazy from knarr.control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
+lazy from knarr.control.client import Client
+lazy from knarr.control.client.http.login import Login
+lazy from knarr.protos.k8s.core_v1_pb2 import Node
 
 if TYPE_CHECKING:
-    from knarr.control.client import Client
-    from knarr.protos.k8s.core_v1_pb2 import Node
     from knarr.rpc.tls import TLS
 
 
 def client_of(cluster: LocalCluster, **options: Any) -> Client:
     """A client of the cluster's API with the permissions of this host's administrator."""
-    from knarr.control.client import Client
-
     settings = cluster.settings
     if settings.control_plane.is_upstream:
-        from knarr.control.client.http.login import Login
-
         tls = cluster.layout.admin_tls()
         return Client("", login=Login(settings.api_server, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
     more = cluster.layout.servers if settings.joined else None
@@ -55,9 +53,6 @@ def api_servers(cluster: LocalCluster) -> list[str]:
 
 async def other_nodes(cluster: LocalCluster, **options: Any) -> list[Any]:
     """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
-    from knarr.control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
-    from knarr.protos.k8s.core_v1_pb2 import Node
-
     async with client_of(cluster, **options) as client:
         nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items
     return [

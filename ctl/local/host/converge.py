@@ -33,6 +33,7 @@ from knarr.ctl.local.state.settings_file import write_settings
 from knarr.network.loopback.cluster import Cluster
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
+lazy from knarr.control.api.security import auditpolicy
 
 HEALTH_DEADLINE_S = 360.0
 """How long a component may take to become healthy, not counting time spent waiting for CPU or disk."""
@@ -72,10 +73,6 @@ def prepare(cluster: LocalCluster) -> None:
             write_component_records(cluster)
             publish_nodes(cluster)
         if settings.audit:
-            from knarr.control.api.security import (
-                auditpolicy,  # imported late: commands that only start the runtime load no API types
-            )
-
             replace_file(audit_policy_file(cluster), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
         layout.foreign_socket.unlink(missing_ok=True)
         if settings.runtime:

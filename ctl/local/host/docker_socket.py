@@ -20,6 +20,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.processes import subprocesses
 from knarr.processes.child import Child
 from knarr.storage.files import replace_file
+lazy from knarr.ctl.local.state.pki import ensure_docker_pki
+lazy from knarr.streams.pump import join_unix
 
 DEFAULT_SOCKET = Path("/run/docker.sock")
 """The default socket of Docker clients, also known as /var/run/docker.sock."""
@@ -61,8 +63,6 @@ def prepare(cluster: LocalCluster) -> None:
         with suppress(FileExistsError):
             DEFAULT_SOCKET.symlink_to(cluster.layout.engine_socket)
     if cluster.settings.docker_tcp:
-        from knarr.ctl.local.state.pki import ensure_docker_pki
-
         ensure_docker_pki(cluster.layout.docker_pki, cluster.settings)
 
 
@@ -128,8 +128,6 @@ def remove(layout: Layout) -> bool:
 
 async def serve_socket(layout: Layout) -> None:
     """Proxy connections from the systemd socket to the engine, starting the runtime on demand. Returns when idle."""
-    from knarr.streams.pump import join_unix
-
     starting = asyncio.Lock()
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

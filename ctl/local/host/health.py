@@ -19,6 +19,7 @@ from knarr.rpc.health import HEALTH_PROBLEM, HEALTH_REFUSAL
 from knarr.rpc.http2.frames import PREFACE, settings_frame
 from knarr.rpc.serving import TLS, open_channel
 from knarr.streams.transport import send_nowait
+lazy from knarr.raftstore.client import Client
 
 RETRY_S = 0.05
 """The pause after a failed health check."""
@@ -190,8 +191,6 @@ def _no_response(timeout_s: float) -> str:
 
 async def disk_trouble(store: Component, layout: Layout) -> str:
     """Return the "disk full" error that the local store reports, or an empty string if there is none."""
-    from knarr.raftstore.client import Client
-
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:
         return await client.disk_trouble(CHECK_TIMEOUT_S)
 

@@ -13,10 +13,12 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import kubelet
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.nodes import Node
+lazy from knarr.control.client import errors
+lazy from knarr.cri_runtime.network.node import route_conflict
+lazy from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from knarr.control.client import Client
-    from knarr.protos.k8s import core_v1_pb2 as core
 
 RUNTIME_NOT_READY = "RuntimeReady=false"
 """The text that appears in a Node condition's message when the container runtime is not ready."""
@@ -28,8 +30,6 @@ async def wait_for_node(client: Client, cluster: LocalCluster, node: Node, since
     Raises LocalClusterError if the wait times out. The error is raised sooner if the node has a route conflict, if its
     runtime cannot start pods, or if the API server keeps rejecting its kubelet.
     """
-    from knarr.control.client import errors
-
     try:
         agent = kubelet(cluster, node)
         ready = race(_until_ready(client, node, since_s), fail_if_refused(agent, cluster.layout))
@@ -49,8 +49,6 @@ async def _until_ready(client: Client, node: Node, since_s: int) -> None:
 
 async def _watch_until_ready(client: Client, node: Node, since_s: int) -> bool:
     """Watch the node until it is Ready. Returns False if the server closes the watch first."""
-    from knarr.protos.k8s import core_v1_pb2 as core
-
     async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node.name}")) as events:
         async for event in events:
             if event.type in ("ADDED", "MODIFIED"):
@@ -72,8 +70,6 @@ def _check_route(node: core.Node, bridge: str) -> None:
     """Raise LocalClusterError if the node's status reports a route conflict, and the conflict still exists."""
     for condition in node.status.conditions:
         if node.spec.podCIDR and node.spec.podCIDR in condition.message:
-            from knarr.cri_runtime.network.node import route_conflict
-
             conflict = route_conflict(bridge, IPv4Network(node.spec.podCIDR))
             if conflict and conflict in condition.message:
                 raise LocalClusterError(f"node {node.metadata.name} is not Ready: {conflict}")

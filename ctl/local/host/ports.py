@@ -20,6 +20,9 @@ from knarr.ctl.local.state.settings import PORTS
 from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, process_of, servers
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE
+lazy from knarr.cri_runtime.network.hostports import list_host_ports
+lazy from knarr.linux import redirects
+lazy from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
 TEARDOWN_DEADLINE_S = 60.0
 TCP = socket.IPPROTO_TCP
@@ -208,10 +211,6 @@ def have_same_listener(*sockets: tuple[str, int]) -> bool:
 
 def _redirected_ports() -> dict[tuple[str, int], int] | None:
     """Map each redirected TCP address and port to its target port. Returns None if the NAT rules are unreadable."""
-    from knarr.cri_runtime.network.hostports import list_host_ports
-    from knarr.linux import redirects
-    from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-
     try:
         with Netlink(NETLINK_NETFILTER) as kernel:
             targets = redirects.read_all(kernel)

@@ -17,6 +17,8 @@ from knarr.linux import compat, procfs
 from knarr.processes.child import Child, start_daemon
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
+lazy from knarr.linux.ptrace_mode import PTRACE_VARIABLE
+lazy from knarr.processes.subprocesses import wait_for_exit
 
 if TYPE_CHECKING:
     from knarr.ctl.local.state.components import Component
@@ -113,9 +115,6 @@ def environment() -> dict[str, str]:
 
     Proxy settings and PYTHONPATH are kept.
     """
-    # This import is deferred so that commands that only read a pid file do not pay for it.
-    from knarr.linux.ptrace_mode import PTRACE_VARIABLE
-
     kept = {key: value for key, value in os.environ.items() if key == PTRACE_VARIABLE or not key.startswith("KNARR_")}
     return kept | ENVIRONMENT
 
@@ -148,8 +147,6 @@ class Started:
 
     async def wait_for_exit_status(self) -> str:
         """Wait for the component to exit, and describe how it exited."""
-        from knarr.processes.subprocesses import wait_for_exit  # late, because reading a pid file needs no asyncio
-
         code = await wait_for_exit(self.child)
         return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 

@@ -24,6 +24,9 @@ from knarr.ctl.local.state.location import Location, Place, ctl_for, is_same, pl
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.storage.moved_paths import MovedPaths, rewrite, rewrite_json
+lazy from knarr.control.client.config import read_config
+lazy from knarr.cri_runtime.relocation import adopt_journals, relocate_node
+lazy from knarr.ctl.local.state.losses import loss_warnings
 
 UNSHARED = ("lock", "pki", "store", "cri", "kubelet", "kubelet/claims", "volumes", "containers", "nodes", "registry")
 """The files that a copied state directory must not share with its original. ``lock`` detects hard-linked copies."""
@@ -36,14 +39,11 @@ def check_move(cluster: LocalCluster) -> None:
     location.check_was_stopped()
     for original in location.originals:
         _check_independent(cluster, original)
-    if origin := location.moved_from:
-        from knarr.ctl.local.state.losses import loss_warnings
-
-        if not layout.settings.exists() or loss_warnings(layout):
-            raise LocalClusterError(
-                f"{layout.state_dir} lacks settings, keys or objects of the cluster from {origin.state_dir}: copy the "
-                "whole directory again with 'sudo cp -a', or move it back"
-            )
+    if (origin := location.moved_from) and (not layout.settings.exists() or loss_warnings(layout)):
+        raise LocalClusterError(
+            f"{layout.state_dir} lacks settings, keys or objects of the cluster from {origin.state_dir}: copy the "
+            "whole directory again with 'sudo cp -a', or move it back"
+        )
 
 
 def _check_independent(cluster: LocalCluster, original: Place) -> None:
@@ -96,8 +96,6 @@ def relocate(layout: Layout) -> None:
 
 
 def _rewrite_configs(layout: Layout, moved: MovedPaths) -> None:
-    from knarr.control.client.config import read_config
-
     def edit_kubeconfig(path: Path, _: bytes) -> bytes:
         return json.dumps(moved.translate_json(read_config(path)), indent=2).encode() + b"\n"
 
@@ -111,8 +109,6 @@ def _rewrite_configs(layout: Layout, moved: MovedPaths) -> None:
 
 
 def _rewrite_nodes(location: Location) -> None:
-    from knarr.cri_runtime.relocation import adopt_journals, relocate_node
-
     layout = location.layout
     moved = location.moved_paths
     for files in (layout, *map(Layout, layout.state_dir.glob("nodes/*"))):

@@ -19,6 +19,7 @@ from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.raftstore import errors
 from knarr.raftstore.peerclient import Report, leader_of
+lazy from knarr.ctl.local.external_etcd.ownership import check as check_etcd
 
 PEER_CONNECT_S = 25.0
 """How long to wait for the existing store members to connect to a new member."""
@@ -57,8 +58,6 @@ def add_member(cluster: LocalCluster, received: JoinBundle) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     if cluster.settings.store:
-        from knarr.ctl.local.external_etcd.ownership import check as check_etcd
-
         check_etcd(cluster)
     else:
         asyncio.run(_add(cluster))

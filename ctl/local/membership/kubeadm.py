@@ -10,6 +10,8 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any
 
+lazy from cryptography import x509
+
 from knarr.control.api.codec import yaml_documents
 from knarr.control.api.security import nodecertificates
 from knarr.ctl.local.membership.discovery import ClusterApi, Refused
@@ -124,8 +126,6 @@ def serving_certificate(settings: Settings, key: ec.EllipticCurvePrivateKey, pub
 
 def certify_address(cluster: LocalCluster) -> None:
     """Replace the kubelet's certificate if it lacks the host's address. Raises OSError."""
-    from cryptography import x509
-
     tls = cluster.layout.tls(SERVING)
     old = x509.load_pem_x509_certificate(tls.cert.read_bytes())
     if nodecertificates.is_valid_for(old, cluster.settings.node_ip):

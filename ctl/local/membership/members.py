@@ -29,9 +29,10 @@ from knarr.ctl.local.state.settings_file import write_settings
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore import errors
 from knarr.raftstore.peerclient import Members, Report, leader_of
+lazy from knarr.ctl.local.external_etcd.control_planes import ControlPlanes, register
+lazy from knarr.ctl.local.external_etcd.flags import check_reachable
 
 if TYPE_CHECKING:
-    from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
     from knarr.protos.etcd.rpc_pb2 import Member
 
 LEADER_S = 300.0
@@ -51,8 +52,6 @@ IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-
 def connect(cluster: LocalCluster) -> Members | ControlPlanes:
     """Return a client that manages the store's members, or the list of control planes if etcd is external."""
     if cluster.settings.store:
-        from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
-
         return ControlPlanes(cluster)
     return own_members(cluster)
 
@@ -130,9 +129,6 @@ def _enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Setti
 
 def _enable_peers_on_etcd(cluster: LocalCluster) -> Settings:
     """Allow more control planes to join a cluster that uses an external etcd. Raises LocalClusterError."""
-    from knarr.ctl.local.external_etcd.control_planes import register
-    from knarr.ctl.local.external_etcd.flags import check_reachable
-
     check_reachable(cluster.settings.store)
     asyncio.run(register(cluster))
     write_settings(cluster.layout, cluster.settings)

@@ -4,12 +4,15 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
+lazy import asyncio
 
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings_file import read_settings
+lazy from knarr.control.client import errors
+lazy from knarr.protos.k8s import core_v1_pb2 as core
 
 TIMEOUT_S = 3.0
 
@@ -25,16 +28,11 @@ def check_ranges(cluster: LocalCluster) -> None:
         or read_settings(cluster.layout).nodes >= cluster.settings.nodes
     ):
         return
-    import asyncio
-
     if problem := overlap(nodes(cluster.settings), asyncio.run(_list_nodes(cluster))):
         raise LocalClusterError(problem)
 
 
 async def _list_nodes(cluster: LocalCluster) -> Sequence[Any]:
-    from knarr.control.client import errors
-    from knarr.protos.k8s import core_v1_pb2 as core
-
     with suppress(errors.ApiError):
         async with client_of(cluster, timeout_s=TIMEOUT_S) as client:
             return (await client.list(core.Node)).items

@@ -10,6 +10,11 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.installation.release import VERSION
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
+lazy from knarr.control.api import meta
+lazy from knarr.control.api.cluster.nodes import HOLLOW, release_of, runs_knarr_kubelet
+lazy from knarr.control.api.codec import from_json
+lazy from knarr.control.client import errors
+lazy from knarr.protos.cri import runtime_pb2 as cri
 
 
 def check_this_host(cluster: LocalCluster) -> None:
@@ -28,8 +33,6 @@ def check_this_host(cluster: LocalCluster) -> None:
 def _runtime_release(cluster: LocalCluster) -> str:
     if not cluster.layout.runtime_socket.exists():
         return ""
-    from knarr.protos.cri import runtime_pb2 as cri
-
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])
 
     async def ask() -> str:
@@ -45,7 +48,6 @@ def _runtime_release(cluster: LocalCluster) -> str:
 def _api_server_release(cluster: LocalCluster) -> str:
     if not (cluster.settings.grpc_server and processes.read_pid_file(cluster.layout.pid_file("apiserver"))):
         return ""
-    from knarr.control.client import errors
 
     async def ask() -> str:
         async with client_of(cluster, blocking=True, timeout_s=TIMEOUT_S) as client:
@@ -61,10 +63,6 @@ def check_other_hosts(api: ClusterApi) -> None:
 
     ``api`` must have permission to list nodes.
     """
-    from knarr.control.api import meta
-    from knarr.control.api.cluster.nodes import HOLLOW, release_of, runs_knarr_kubelet
-    from knarr.control.api.codec import from_json
-
     for item in api.call("GET", f"/api/v1/nodes?labelSelector=!{HOLLOW}")["items"]:
         node = from_json({**item, "apiVersion": "v1", "kind": "Node"}, unknown=[])
         is_running = runs_knarr_kubelet(node) and meta.condition_is(node.status.conditions, "Ready")

@@ -4,16 +4,15 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 from knarr.control.api.cluster.nodes import UPGRADE_LEASE
 from knarr.control.api.formats import times
 from knarr.ctl.local.host.clients import api_servers
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
-
-if TYPE_CHECKING:
-    from knarr.protos.k8s.coordination_v1_pb2 import Lease
+lazy from knarr.control.client import Client, errors
+lazy from knarr.protos.k8s.coordination_v1_pb2 import Lease
+lazy from knarr.rpc.blocking_client import run_blocking
 
 NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
@@ -56,15 +55,11 @@ def holder(lease: Lease, now: float) -> str:
 
 class _Lock:
     def __init__(self, cluster: LocalCluster) -> None:
-        from knarr.control.client import Client
-
         self._node = cluster.settings.node_name
         self._client = Client(api_servers(cluster), cluster.layout.admin_tls(), TIMEOUT_S, blocking=True)
 
     def take(self, force: bool) -> None:
         """Acquire the Lease. Raises LocalClusterError if another host holds it."""
-        from knarr.control.client import errors
-
         failures = 0
         while failures < TRIES:
             try:
@@ -77,8 +72,6 @@ class _Lock:
 
     def keep(self, stopped: threading.Event) -> None:
         """Renew the Lease until ``stopped`` is set, or until another host has taken it."""
-        from knarr.control.client import errors
-
         with suppress(LocalClusterError):
             while not stopped.wait(RENEW_S):
                 with suppress(errors.ApiError):
@@ -86,10 +79,6 @@ class _Lock:
 
     def release(self) -> None:
         """Remove the Lease if this host still holds it."""
-        from knarr.control.client import errors
-        from knarr.protos.k8s.coordination_v1_pb2 import Lease
-        from knarr.rpc.blocking_client import run_blocking
-
         with suppress(errors.ApiError):
             lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
             if lease.spec.holderIdentity == self._node:
@@ -97,10 +86,6 @@ class _Lock:
         run_blocking(self._client.aclose())
 
     def _write(self, force: bool) -> None:
-        from knarr.control.client import errors
-        from knarr.protos.k8s.coordination_v1_pb2 import Lease
-        from knarr.rpc.blocking_client import run_blocking
-
         try:
             lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
         except errors.NotFound:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from knarr.linux.addresses import can_bind, source_address
 from knarr.linux.constants import RTPROT_PODS
@@ -112,7 +113,6 @@ def own_address(text: str) -> str:
 
 def reachable(endpoints: Iterable[str]) -> list[str]:
     """Return the ``HOST:PORT`` endpoints that accept a TCP connection. They are tried concurrently."""
-    from concurrent.futures import ThreadPoolExecutor
 
     def accepts(endpoint: str) -> bool:
         host, _, port = endpoint.rpartition(":")

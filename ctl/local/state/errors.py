@@ -17,6 +17,7 @@ from pathlib import Path
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
 from knarr.storage import full_disk
+lazy from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 
 
 class LocalClusterError(CtlError):
@@ -34,8 +35,6 @@ class NeedsNamespaces(LocalClusterError):
     """A feature does not work on a node that isolates its containers with ptrace."""
 
     def __init__(self, feature: str) -> None:
-        from knarr.network.loopback.addresses import NEEDS_NAMESPACES
-
         super().__init__(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
 
 

@@ -13,12 +13,10 @@ X/nodes/NAME/      the files of an additional node
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import hashlib
 
 from knarr.ctl.lib import defaults
-
-if TYPE_CHECKING:
-    from knarr.rpc.serving import TLS
+lazy from knarr.rpc.serving import TLS
 
 DEFAULT_STATE_DIR = Path(defaults.STATE_DIR)
 DEFAULT_RUN_DIR = Path(defaults.RUN_DIR)
@@ -202,8 +200,6 @@ class Layout:
     @property
     def cgroup_root(self) -> str:
         """The parent cgroup of all pods. The name has no dashes, because systemd treats them as separators."""
-        import hashlib  # loads OpenSSL, which commands that only need a socket's path should not wait for
-
         return f"/knarr_{hashlib.sha256(os.fsencode(self.state_dir.absolute())).hexdigest()[:8]}"
 
     def log(self, component: str) -> Path:
@@ -261,8 +257,6 @@ class Layout:
 
     def tls(self, name: str) -> TLS:
         """Certificate, key and CA of the component or user ``name``."""
-        from knarr.rpc.serving import TLS
-
         ca = {PEER: STORE_CA, STORE_CLIENT: STORE_CA, ETCD: ETCD_CA}.get(name, "ca")
         return TLS(cert=self.pki / f"{name}.crt", key=self.pki / f"{name}.key", ca=self.pki / f"{ca}.crt")
 

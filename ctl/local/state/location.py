@@ -17,6 +17,9 @@ from knarr.linux.unmounting import mounts_below
 from knarr.storage.files import replace_file
 from knarr.storage.moved_paths import MovedPaths
 from knarr.storage.stored_records import NewerFormat, check_version
+lazy from knarr.control.client.config import read_config
+lazy from knarr.control.client.kubeconfig import entries
+lazy from knarr.ctl.lib.directories import remove_tree
 
 FORMAT_VERSION = 1
 _UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)
@@ -137,9 +140,6 @@ def _infer_places(layout: Layout) -> list[Place]:
     """Infer the path at which the cluster last ran, for older releases that did not record it."""
     if not os.access(layout.settings, os.F_OK):
         return []
-    from knarr.control.client.config import read_config
-    from knarr.control.client.kubeconfig import entries
-
     directories = []
     places = []
     with suppress(*_UNREADABLE):
@@ -169,8 +169,6 @@ def discard_copied_processes(layout: Layout) -> None:
     location.check_was_stopped()
     run = layout.state_dir / "run"
     if location.moved_from and _pid_files(run):
-        from knarr.ctl.lib.directories import remove_tree
-
         for directory in (*layout.state_dir.glob("nodes/*/run"), run):
             remove_tree(directory)
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 
 from knarr.containers.node_files import NodeMount
 from knarr.network.published_ports import PublishedPort
+lazy from knarr.control.api.checks.names import label_value, qualified
+lazy from knarr.control.api.formats import quantity
 
 EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 MEMORY_BYTES_MIN = 128 << 20
@@ -124,8 +126,6 @@ def check_node_name(text: str) -> str:
 
 
 def _quantity(resource: str, text: str) -> str:
-    from knarr.control.api.formats import quantity
-
     try:
         amount = quantity.parse(text)
     except ValueError:
@@ -138,8 +138,6 @@ def _quantity(resource: str, text: str) -> str:
 
 
 def _label(text: str) -> tuple[str, str]:
-    from knarr.control.api.checks.names import label_value, qualified
-
     key, _, value = text.partition("=")
     if problems := qualified(key) + label_value(value):
         raise ValueError(f"{text!r} is not a valid KEY=VALUE: {problems[0]}")

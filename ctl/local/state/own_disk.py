@@ -5,12 +5,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.local.state.errors import LocalClusterError
+lazy from knarr.linux import procfs
+lazy from knarr.linux.privileges import may_isolate
+lazy from knarr.linux.shared_directories import shared_mount_of
 
 
 def is_on_overlayfs(path: Path) -> bool:
     """Return whether a directory is, or would be created, on overlayfs. Such a directory cannot hold image layers."""
-    from knarr.linux import procfs
-
     resolved = path.resolve()
     with suppress(OSError):  # this is not Linux
         mounts = [mount for mount in reversed(procfs.mounts()) if resolved.is_relative_to(mount.target)]
@@ -23,10 +24,6 @@ def check_own_disk(state_dir: Path, setting: str) -> None:
 
     ``setting`` is the flag or variable that the error message suggests for choosing another directory.
     """
-    # Imported late, because only a new state directory is checked, and ctypes is slow to load.
-    from knarr.linux.privileges import may_isolate
-    from knarr.linux.shared_directories import shared_mount_of
-
     mount = shared_mount_of(state_dir)
     if mount is None:
         return

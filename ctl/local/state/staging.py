@@ -17,6 +17,7 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory
+lazy from knarr.ctl.lib.directories import remove_tree
 
 STAGE = f"{SCRATCH_PREFIX}staging"
 JOURNAL = f"{SCRATCH_PREFIX}journal"
@@ -65,8 +66,6 @@ def roll_back(layout: Layout) -> None:
     stage = Layout(layout.state_dir / STAGE)
     if not stage.state_dir.exists():
         return
-    from knarr.ctl.lib.directories import remove_tree
-
     journal = stage.state_dir / JOURNAL
     is_incomplete = journal.exists() and stage.settings.exists() and not layout.settings.exists()
     if is_incomplete:

@@ -5,6 +5,8 @@ from base64 import b64encode
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+lazy from pyroute2 import IPRoute
+lazy from pyroute2.netlink.exceptions import NetlinkError
 
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.pki import write_private
@@ -15,9 +17,6 @@ PROBE = "knarrprobe"
 def check_kernel() -> None:
     """Raise LocalClusterError if the kernel has no WireGuard. The kernel loads the module automatically if it
     exists."""
-    from pyroute2 import IPRoute
-    from pyroute2.netlink.exceptions import NetlinkError
-
     with IPRoute() as kernel:
         try:
             kernel.link("add", ifname=PROBE, kind="wireguard")

@@ -26,6 +26,7 @@ from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.upstream.binaries import PROGRAMS, VERSION_TIMEOUT_S, Version, check_directory
+lazy from knarr.ctl.local.upstream.download import resolve_binaries
 
 SWITCHES = ("feature_gates", "runtime_config")
 ARGS = ("apiserver_args", "controller_manager_args", "scheduler_args")
@@ -160,8 +161,6 @@ def _release(value: str | None, stored: Settings, served_by: Version | None) -> 
     If ``value`` is None, the previously stored directory is checked again.
     """
     if value is not None:
-        from knarr.ctl.local.upstream.download import resolve_binaries
-
         binaries = resolve_binaries(value)
     else:
         try:

@@ -17,6 +17,7 @@ from knarr.ctl.projects.build.flags import parse_context, read_agent, read_build
 from knarr.ctl.projects.build.output import parse_output
 from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.build.run import STYLES, build_image, print_result
+lazy from knarr.ctl.lib.console.spinner import spinner
 
 
 @image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
@@ -203,8 +204,6 @@ async def from_host(
         ctl image from-host python3 --tag python:host
         ctl image from-host curl --tag curl:host --include /etc/services
     """
-    from knarr.ctl.lib.console.spinner import spinner
-
     request = pb.FromHostRequest(
         programs=[str(Path(name).absolute()) if "/" in name else name for name in programs],
         tag=tag,

@@ -15,6 +15,11 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage import full_disk
 from knarr.storage.files import writing_privately
+lazy from knarr.trees.entry import DEVICE_TYPES, BadArchive
+lazy from knarr.trees.keep import Keep, is_portable_xattr
+lazy from knarr.trees.tar_reader import read_archive
+lazy from knarr.trees.tree import Tree
+lazy from knarr.trees.unpack import Unpacker
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
@@ -132,12 +137,6 @@ async def _copy(stream: AsyncIterable[pb.Chunk], file: BinaryIO) -> None:
 
 async def _unpack(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
     """Unpack a root file system over the files in a directory. Only root can set owners."""
-    from knarr.trees.entry import DEVICE_TYPES, BadArchive
-    from knarr.trees.keep import Keep, is_portable_xattr
-    from knarr.trees.tar_reader import read_archive
-    from knarr.trees.tree import Tree
-    from knarr.trees.unpack import Unpacker
-
     with tempfile.TemporaryFile() as spool:
         await _copy(stream, spool)
         target.mkdir(parents=True, exist_ok=True)

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
+lazy import asyncio
 
 from knarr.containers.image_names import familiar
 from knarr.ctl.client.fast_config import has_more_servers
@@ -24,6 +25,9 @@ from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.build.sources import open_source
 from knarr.ctl.projects.build.upload import Files, send_build
 from knarr.rpc.blocking_client import CallFailed
+lazy from knarr.cri_runtime.images.oci.reference import normalize
+lazy from knarr.ctl.lib.console.stream_client import StreamTLS, run_stream
+lazy from knarr.ctl.projects.build.base_images import fetch_bases, list_bases
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -55,8 +59,6 @@ async def build_image(images: ImagesStub, cluster: Context, build: Build) -> tup
         async with named_contexts(images, build.contexts) as named:
             start.contexts = named  # type: ignore[assignment]  # plain messages have no map type
             if has_more_servers(cluster) and not build.pull:
-                from knarr.ctl.projects.build.base_images import fetch_bases
-
                 await fetch_bases(cluster.layout, images, start)
             logins = all_logins(await _images_to_pull(images, start) if has_helpers() else None)
             start.logins = {name: pb.Auth(**vars(login)) for name, login in logins.items()}  # type: ignore[assignment]
@@ -109,8 +111,6 @@ async def _images_to_pull(images: ImagesStub, start: BuildStart) -> list[str] | 
     """
     if not start.dockerfile:
         return None
-    from knarr.ctl.projects.build.base_images import list_bases
-
     missing = []
     for name in (*list_bases(start), *dict(start.contexts).values()):
         try:
@@ -158,8 +158,6 @@ async def _push(images: ImagesStub, tag: str, quiet: bool) -> None:
 
 async def _metadata(images: ImagesStub, reference: str, tags: tuple[str, ...]) -> str:
     """Return the JSON for ``--metadata-file``, in buildx's format but without provenance."""
-    from knarr.cri_runtime.images.oci.reference import normalize
-
     built = await images.Inspect(pb.InspectRequest(image=reference))
     document = {
         "containerimage.config.digest": built.image.id,
@@ -171,10 +169,6 @@ async def _metadata(images: ImagesStub, reference: str, tags: tuple[str, ...]) -
 
 def _attach_shell(url: str) -> None:
     """Connect the terminal to the shell of a failed step until the shell exits."""
-    import asyncio
-
-    from knarr.ctl.lib.console.stream_client import StreamTLS, run_stream
-
     cli.echo("You are in a shell in the failed step; changes are discarded. 'exit' ends the build.", err=True)
     asyncio.run(run_stream(url, True, True, StreamTLS()))
 

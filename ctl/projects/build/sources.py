@@ -16,6 +16,7 @@ from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.build.upload import Directory, Files
 from knarr.storage.user_files import read_file, read_stream
 from knarr.trees.entry import CHUNK_BYTES
+lazy from knarr.ctl.projects.build.unreadable import require_unused
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import BuildStart
@@ -55,8 +56,6 @@ def _from_directory(path: Path, build: Build, start: BuildStart) -> Files:
         raise CtlError(f"the Dockerfile {dockerfile or path / DOCKERFILE} is empty")
 
     def on_denied(name: str) -> None:
-        from knarr.ctl.projects.build.unreadable import require_unused
-
         require_unused(path, start, name)
 
     name = None if dockerfile == "-" else dockerfile

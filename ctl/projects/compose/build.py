@@ -16,6 +16,7 @@ from knarr.ctl.projects.compose.model import (
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.compose.supported_keys import UP, warn_unsupported_keys
 from knarr.ctl.projects.progress import report_detail
+lazy from knarr.ctl.projects.build.run import run_build
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -28,8 +29,6 @@ def build(context: Context, project: Project, names: Sequence[str], flags: Build
     """
     if not names:
         return
-    from knarr.ctl.projects.build.run import run_build
-
     services = project.services | project.inactive
     graph = {}
     names = list(names)

@@ -9,6 +9,7 @@ This module is pure (it does no I/O).
 import re
 from collections.abc import Callable
 from typing import NamedTuple
+lazy from ipaddress import ip_address
 
 from knarr.formats import units
 
@@ -215,8 +216,6 @@ def exposed_port(value: object) -> str | Warned:
 
 def host_address(value: object) -> str | Warned:
     """Validate the host IP address of a published port."""
-    from ipaddress import ip_address
-
     if value == "":
         return tolerate("", "remove the empty address")
     try:

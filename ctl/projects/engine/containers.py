@@ -20,6 +20,7 @@ from knarr.ctl.projects.compose.model import (
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.engine_requests import exec_body, project_of
 from knarr.ctl.projects.progress import report_detail, report_progress
+lazy from knarr.concurrency.unraised import pick_first
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary
@@ -80,8 +81,6 @@ def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[
     pool.shutdown(wait=False)
     # The list waits for all tasks, so that none is still changing containers when an error is raised.
     if errors := [error for future in futures.values() if (error := future.exception())]:
-        from knarr.concurrency.unraised import pick_first
-
         raise pick_first(errors)
 
 

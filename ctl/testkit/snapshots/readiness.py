@@ -12,6 +12,12 @@ from typing import Any
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.testkit.rest import RestClient
+lazy from knarr.control.api import meta
+lazy from knarr.control.api.codec import from_json
+lazy from knarr.control.insight.health.pods import judge_pod
+lazy from knarr.control.insight.health.workloads import judge_workload
+lazy from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, StatefulSet
+lazy from knarr.protos.k8s.core_v1_pb2 import Pod
 
 POLL_S = 0.1
 TIMEOUT_S = 300.0
@@ -65,11 +71,6 @@ def _list(api: RestClient, group: str, plural: str) -> Iterator[tuple[str, Any]]
 
 def _pods(api: RestClient, stopped: Collection[str] = ()) -> dict[str, str]:
     """Map each unfinished pod to the reason why it is not ready, or to an empty string if it is ready."""
-    from knarr.control.api import meta
-    from knarr.control.api.codec import from_json
-    from knarr.control.insight.health.pods import judge_pod
-    from knarr.protos.k8s.core_v1_pb2 import Pod
-
     states = {}
     for name, item in _list(api, "/api/v1", "pods"):
         pod = from_json(item, Pod, unknown=[])
@@ -102,10 +103,6 @@ def _endpoints(api: RestClient) -> dict[str, str]:
 
 
 def _workloads(api: RestClient) -> dict[str, str]:
-    from knarr.control.api.codec import from_json
-    from knarr.control.insight.health.workloads import judge_workload
-    from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, StatefulSet
-
     states = {}
     for plural, message in (("deployments", Deployment), ("statefulsets", StatefulSet), ("daemonsets", DaemonSet)):
         for name, item in _list(api, "/apis/apps/v1", plural):

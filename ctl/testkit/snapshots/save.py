@@ -36,6 +36,7 @@ from knarr.ctl.testkit.snapshots.metadata import (
     check_destination,
     write_metadata,
 )
+lazy from knarr.ctl.local.backup import volume_archives  # needs Linux
 
 STOP_TIMEOUT_S = 900.0
 
@@ -68,8 +69,6 @@ def _node_ports(api: RestClient) -> list[int]:
 
 def _save_with_containers(layout: Layout, directory: Path, ready: list[str], resume: bool) -> list[str]:
     """Save objects, images and volumes. Returns the names of the volumes."""
-    from knarr.ctl.local.backup import volume_archives  # needs Linux
-
     cluster = Cluster(state_dir=layout.state_dir)
     settings = read_settings(layout)
     api = RestClient(layout)

@@ -10,6 +10,8 @@ from pathlib import Path
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Checksum, Damaged, verify_files
 from knarr.ctl.testkit.snapshots.metadata import VOLUMES, Snapshot, save_advice
+lazy from knarr.ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
+lazy from knarr.ctl.local.backup.volume_archives import check_archive
 
 LARGE_BYTES = 16 << 20
 
@@ -34,9 +36,6 @@ def _check_without_checksums(directory: Path, snapshot: Snapshot) -> dict[str, C
     """Check an old snapshot's volumes and image catalog, and return the blobs' expected checksums. Raises Damaged."""
     if not snapshot.containers:
         return {}
-    from knarr.ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
-    from knarr.ctl.local.backup.volume_archives import check_archive
-
     for name in snapshot.volumes:
         check_archive(directory / VOLUMES / f"{name}.tar")
     had_images = (directory / STORE).parent.exists() or any(name.startswith("pods/") for name in snapshot.ready)

@@ -17,6 +17,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Node
+lazy from knarr.ctl.local.state.pki import identities
+lazy from knarr.ctl.local.state.settings_file import read_settings
 
 OPPOSITE = {"Approved": "Denied", "Denied": "Approved"}
 
@@ -63,9 +65,6 @@ async def revoke(
     control_planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
     privileged = {PREFIX + node.metadata.name for node in control_planes}
     if context.is_own_cluster():
-        from knarr.ctl.local.state.pki import identities
-        from knarr.ctl.local.state.settings_file import read_settings
-
         privileged |= {identity.user for identity in identities(read_settings(context.layout))}
     for user in users:
         if user in privileged or user == "kubernetes-admin":

@@ -16,6 +16,9 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import output, warn_ignored
 from knarr.ctl.lib.printing.table import render
 from knarr.storage.user_files import read_file
+lazy from knarr.ctl.client import cluster_kubeconfig
+lazy from knarr.ctl.client.kubeconfig import change_merged, put
+lazy from knarr.ctl.local.state.pki import issue_user
 
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
@@ -44,7 +47,6 @@ def config_source(context: Context) -> Source:
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
     """Apply ``change`` to the kubeconfig, and return the path of its primary file. Raises CtlError."""
-    from knarr.ctl.client.kubeconfig import change_merged
 
     def edit(config: dict[str, Any]) -> None:
         if not config:
@@ -216,10 +218,6 @@ def add_user(
     Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added
     for kubectl: to the cluster's kubeconfig file, and to the files to which 'ctl up' has added the cluster.
     """
-    from knarr.ctl.client import cluster_kubeconfig
-    from knarr.ctl.client.kubeconfig import change_merged, put
-    from knarr.ctl.local.state.pki import issue_user
-
     layout = context.layout
     tls = layout.tls(f"user-{name}")
     issue_user(layout.pki, f"user-{name}", name, group)

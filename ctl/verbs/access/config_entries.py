@@ -12,6 +12,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.access.config import change_config, config_source
 from knarr.storage.user_files import read_file
+lazy from knarr.ctl.client.objects.generators import parse_pair
 
 EXEC_API_VERSION = "client.authentication.k8s.io/v1"
 """The current API version of exec credentials. Its entries must set interactiveMode."""
@@ -228,8 +229,6 @@ def set_credentials(
     ),
 ) -> None:
     """Add or modify a user: 'ctl config set-credentials ann --token=...'."""
-    from knarr.ctl.client.objects.generators import parse_pair
-
     if token and (username or password):
         raise CtlError("you cannot specify more than one authentication method at the same time: --token, --username")
     fields: dict[str, Any] = {

@@ -8,6 +8,7 @@ from knarr.ctl.client.objects.output import dry_run_note, echo_objects, parse_ou
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
+lazy from knarr.ctl.client.objects.manifests import read_objects
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -49,8 +50,6 @@ async def write_local(
     **which: object,
 ) -> None:
     """Implement ``--local`` by editing the objects in ``files`` and printing them. Raises CtlError without files."""
-    from knarr.ctl.client.objects.manifests import read_objects
-
     if not files:
         raise CtlError("you must specify resources by --filename when --local is set")
     selectors = {"--selector": which.get("selector"), "--field-selector": which.get("field_selector")}

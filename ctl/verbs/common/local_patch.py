@@ -6,6 +6,8 @@ from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.ctl.lib.console.text_files import warn_about
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.control.api.codec import from_json, to_json
+lazy from knarr.control.api.patching.patch import PatchError, apply_operations, merge, strategic
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -27,9 +29,6 @@ def parse_patch(text: str, patch_type: str) -> Any:
 
 def apply_patch(obj: ApiObject, text: str, patch_type: str) -> Any:
     """Apply a patch to the object. Raises CtlError, which names the invalid field."""
-    from knarr.control.api.codec import from_json, to_json
-    from knarr.control.api.patching.patch import PatchError, apply_operations, merge, strategic
-
     patch = parse_patch(text, patch_type)
     before = to_json(obj)
     try:

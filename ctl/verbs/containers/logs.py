@@ -18,6 +18,7 @@ from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
+lazy from knarr.concurrency.tasks import TaskGroup
 
 TAIL_BY_SELECTOR = 10
 """How many lines of each pod are shown when a selector is used, like kubectl."""
@@ -139,8 +140,6 @@ def _instant_ns(text: str) -> int:
 
 async def _follow(client: Client, requests: Sequence[stream.LogRequest], prefix: bool, ignores: bool) -> None:
     """Follow all logs at the same time."""
-    from knarr.concurrency.tasks import TaskGroup
-
     async with TaskGroup() as tasks:
         for request in requests:
             tasks.create_task(_copy(client, request, prefix, ignores))

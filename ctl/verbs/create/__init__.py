@@ -10,6 +10,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 from knarr.ctl.verbs.create.common import create_objects
+lazy from knarr.ctl.client.objects.manifests import read_manifests
+lazy from knarr.ctl.verbs.common.raw import send_raw
 
 
 @cli.command("create")
@@ -35,14 +37,10 @@ def from_files(
     ),
 ) -> None:
     """Create objects: 'ctl create -f FILE', or a kind, its name and flags: 'ctl create deployment web --image=web'."""
-    from knarr.ctl.client.objects.manifests import read_manifests  # the subcommands load this module too
-
     files = resolve_files(files, kustomization)
     if not files:
         raise CtlError("must specify one of -f and -k, or a kind: see 'ctl create -h'")
     if raw:
-        from knarr.ctl.verbs.common.raw import send_raw
-
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
         warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
         return send_raw(context, "POST", raw, files)

@@ -14,6 +14,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import implied_validation
 from knarr.ctl.verbs.common.bulk_write import write_each
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.control.commands.apply import set_last_applied
 
 
 def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
@@ -49,8 +50,6 @@ def create_objects(
         documents: the original JSON of the objects, if they were read from files.
     """
     if saves:
-        from knarr.control.commands.apply import set_last_applied
-
         for obj, document in zip_longest(objects, documents):
             if mode != "client":
                 apply_namespace(obj, context.current_namespace(), context.namespace is not None)

@@ -13,6 +13,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.create.common import generator
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.storage.user_files import read_file
+lazy from knarr.control.api.codec import to_json
+lazy from knarr.ctl.lib.kustomize.generators import name_hash
 
 ENV_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")
 
@@ -72,9 +74,6 @@ def config_map(
 
 def append_hash(obj: core.ConfigMap | core.Secret) -> None:
     """Append the hash of its content to the object's name, as kubectl computes it."""
-    from knarr.control.api.codec import to_json
-    from knarr.ctl.lib.kustomize.generators import name_hash
-
     document = to_json(obj)
     content = {"kind": document["kind"], "name": obj.metadata.name, "data": document.get("data", {})}
     if isinstance(obj, core.Secret):

@@ -2,6 +2,10 @@
 
 from collections.abc import Sequence
 
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
+lazy from cryptography.x509 import load_pem_x509_certificate
+
 from knarr.containers.image_names import HUB_LOGIN_KEY, encode_auth
 from knarr.control.commands.output import json_text
 from knarr.ctl.lib.errors import CtlError
@@ -53,10 +57,6 @@ def tls(
 
 def _check_pair(cert: bytes, key: bytes) -> None:
     """Raise CtlError if the key does not belong to the certificate."""
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-    from cryptography.x509 import load_pem_x509_certificate
-
     try:
         same = load_pem_x509_certificate(cert).public_key() == load_pem_private_key(key, None).public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm) as err:

@@ -3,6 +3,7 @@
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import deletion, dry_run, filenames, output, validation
 from knarr.ctl.verbs.fastpath.client import fallback, server_of, uses_only
+lazy from knarr.ctl.verbs.fastpath.files import manifests_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -59,8 +60,6 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     server = server_of(context)
     if server is None:
         return False
-    from knarr.ctl.verbs.fastpath.files import manifests_of
-
     texts = manifests_of(values["files"])
     if texts is None:
         return False

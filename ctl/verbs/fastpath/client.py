@@ -3,6 +3,13 @@
 import os
 
 from knarr.ctl.lib.parsing import cli
+lazy from knarr.control.client.grpc_errors import to_api_error
+lazy from knarr.ctl.client.command import cluster_command
+lazy from knarr.ctl.client.fast_config import access_of
+lazy from knarr.ctl.lib.errors import Failure
+lazy from knarr.rpc.blocking_client import CallFailed, Service
+lazy from knarr.rpc.lite_protobuf import Method, load_protos
+lazy from knarr.rpc.lite_tls import Files
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -10,7 +17,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from knarr.ctl.client.context import Context
-    from knarr.rpc.blocking_client import CallFailed
 
 TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
@@ -36,8 +42,6 @@ class Server:
 
         Raises OSError if they are unusable, and AttributeError on an unsupported Python.
         """
-        from knarr.rpc.lite_tls import Files
-
         self.address = access.server
         self.namespace = namespace
         self.messages = messages
@@ -45,8 +49,6 @@ class Server:
 
     def read(self, method: str, request: Any, response_type: str) -> Any:
         """Make a read-only call and return the response. On failure, return None so that the caller can fall back."""
-        from knarr.rpc.blocking_client import CallFailed
-
         try:
             [response] = self.call(method, request, response_type, TIMEOUT_S)
         except CallFailed:
@@ -60,8 +62,6 @@ class Server:
 
         Raises FallbackNeeded if the call fails before the server has changed anything, and ApiError for other failures.
         """
-        from knarr.rpc.blocking_client import CallFailed
-
         has_started = False
         try:
             for response in self.call(method, request, response_type, None):
@@ -86,16 +86,11 @@ class Server:
         except FallbackNeeded:
             return False
         if failed:
-            from knarr.ctl.lib.errors import Failure
-
             raise Failure(1)
         return True
 
     def call(self, method: str, request: object, response_type: str, timeout_s: float | None) -> Iterator[Any]:
         """Yield the responses as they arrive. Raises CallFailed."""
-        from knarr.rpc.blocking_client import Service
-        from knarr.rpc.lite_protobuf import Method
-
         parse = getattr(self.messages, response_type).FromString
         service = Service(
             self.address, {method: Method(f"/knarr.cluster.v1.Cluster/{method}", parse, False)}, self._files
@@ -107,8 +102,6 @@ class Server:
 
     def error(self, err: CallFailed) -> Exception:
         """The ApiError of a failed call."""
-        from knarr.control.client.grpc_errors import to_api_error
-
         return to_api_error(err, self.address)
 
 
@@ -130,8 +123,6 @@ def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, 
 
 def server_of(context: Context, file: str = "answers") -> Server | None:
     """Return a minimal API client, or None if the flags or the config require the full client."""
-    from knarr.ctl.client.fast_config import access_of
-
     has_more = any(
         value is not None and value != ()
         for name, value in vars(context).items()
@@ -140,8 +131,6 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
     access = None if has_more else access_of(context)
     if access is None:
         return None
-    from knarr.rpc.lite_protobuf import load_protos
-
     name = f"knarr.protos.knarr.{file}_plain_pb2"
     tables = __import__(name, fromlist=["MESSAGES"])
     try:
@@ -169,8 +158,6 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
 
 def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
     """Import and run a command's client-side implementation, which is the function named after ``module``."""
-    from knarr.ctl.client.command import cluster_command
-
     name = module.rpartition(".")[2]
     function = getattr(__import__(module, fromlist=[name]), name)
     cluster_command(**attributes)(function).run(context, **values)

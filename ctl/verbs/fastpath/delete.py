@@ -5,6 +5,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import CASCADES, all_namespaces, dry_run, selection
 from knarr.ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
+lazy from knarr.ctl.verbs.fastpath.files import manifests_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -71,8 +72,6 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         return False
     texts: list[str] | None = []
     if files:
-        from knarr.ctl.verbs.fastpath.files import manifests_of
-
         texts = manifests_of(files)
     if texts is None:
         return False

@@ -1,8 +1,11 @@
 """``ctl describe``: its flags, and the fast path (server-side rendering). See ``knarr.ctl.verbs.read.describe``."""
 
+import time
+
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import all_namespaces, filenames, selectors
 from knarr.ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
+lazy from knarr.ctl.lib.printing.tabwriter import layout
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,8 +57,6 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     response = server.read("Describe", request, "DescribeResponse")
     if response is None:
         return False
-    from knarr.ctl.lib.printing.tabwriter import layout
-
     for number, description in enumerate(response.descriptions):
         lines = [_localize_times(line, response.mark) for line in description.lines]
         cli.echo(("\n\n" if number else "") + layout(lines), nl=False)
@@ -68,8 +69,6 @@ def _localize_times(line: str, mark: str) -> str:
     """Format the timestamps in the line in the local time zone."""
     if mark not in line:
         return line
-    import time
-
     parts = line.split(mark)
     for at in range(1, len(parts), 2):
         seconds, _, form = parts[at].partition(" ")

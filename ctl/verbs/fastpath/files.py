@@ -1,5 +1,6 @@
 """Reads manifests for the server, which parses them."""
 
+import io
 import os
 import sys
 
@@ -35,7 +36,5 @@ def manifests_of(files: Sequence[str]) -> list[str] | None:
 
 def _peek_stdin() -> bytes:
     data = read_stream(sys.stdin.buffer, "standard input")
-    import io
-
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))  # so that it can be read again
     return data

@@ -1,10 +1,15 @@
 """``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl/verbs/read/get.py``."""
 
+import time
+lazy import json
+
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
 from knarr.ctl.lib.printing.table import StreamingTable, render
 from knarr.ctl.verbs.fastpath.client import DETAILS, Server, fallback, server_of, split, to_targets, uses_only
+lazy from knarr.ctl.lib.printing.templates import fill
+lazy from knarr.rpc.blocking_client import CallFailed
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -89,10 +94,6 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         return False
     text = response.text
     if form in TEMPLATES:
-        import json
-
-        from knarr.ctl.lib.printing.templates import fill
-
         text = fill(form, template, json.loads(text), not values["no_headers"])
     cli.echo(text, nl=False, raw=True)
     return True
@@ -139,10 +140,6 @@ def _watch(server: Server, values: dict[str, Any]) -> bool:
 
     Return False if the request fails before any output. Raises Unavailable if the server stays unreachable.
     """
-    import time
-
-    from knarr.rpc.blocking_client import CallFailed
-
     printer = StreamingTable()
     version = ""
     failed_at = 0.0

@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING
+
+lazy from google.protobuf.json_format import MessageToDict
 
 from knarr.control.api.formats.times import format_seconds
 from knarr.control.client import Client
@@ -17,9 +18,11 @@ from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.parsing.timestamps import age, format_local
 from knarr.ctl.lib.printing.table import render
 from knarr.protos.knarr import insight_pb2 as pb
-
-if TYPE_CHECKING:
-    from knarr.protos.k8s import core_v1_pb2 as core
+lazy from knarr.control.api.kinds import by_kind
+lazy from knarr.control.client import errors
+lazy from knarr.ctl.client.objects.discovery import discover_gateway_api
+lazy from knarr.ctl.client.urls.summary import url_text
+lazy from knarr.protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
 """The author that the history shows for ``ctl lab`` actions, such as partitioning or killing a machine."""
@@ -67,8 +70,6 @@ async def history(
         if not output_format:
             await _add_changes(client, selected)
     if output_format:
-        from google.protobuf.json_format import MessageToDict
-
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     now = datetime.now().astimezone()
     versions = merge_lab_events(selected, await _lab_events(context, client, words, all_namespaces), limit)
@@ -84,8 +85,6 @@ async def history(
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
     """Fill in the changed fields of each update, if the object's history still contains that version."""
-    from knarr.control.client import errors
-
     known: dict[str, dict[str, pb.Version]] = {}
     for version in (candidate for candidate in versions if candidate.verb.startswith("update")):
         key = str(version.object)
@@ -101,9 +100,6 @@ async def _lab_events(
     context: Context, client: Client, words: Sequence[str], all_namespaces: bool
 ) -> Sequence[core.Event]:
     """The actions of 'ctl lab' on the named machine, or on all machines."""
-    from knarr.control.client import errors
-    from knarr.protos.k8s import core_v1_pb2 as core
-
     selector = f"reportingComponent={LAB}"
     if words:
         kind, name = one_object(words)
@@ -138,10 +134,6 @@ async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[
     """Return a list with the object's ``URL:`` line, or an empty list if it has no URL."""
     if not ref.name or ref.kind not in ("Service", "Ingress", "Gateway", "HTTPRoute", "GRPCRoute"):
         return []
-    from knarr.control.api.kinds import by_kind
-    from knarr.ctl.client.objects.discovery import discover_gateway_api
-    from knarr.ctl.client.urls.summary import url_text
-
     if ref.kind not in ("Service", "Ingress"):
         await discover_gateway_api(client)
     text = await url_text(context, client, by_kind(ref.api_version, ref.kind), ref.namespace, ref.name)

@@ -3,6 +3,10 @@
 import json
 import os
 from collections.abc import Iterator, Sequence
+lazy from urllib.error import URLError
+lazy from urllib.request import Request
+
+lazy from google.protobuf.json_format import MessageToDict
 
 from knarr.control.client import Client
 from knarr.control.commands.output import json_text
@@ -15,6 +19,7 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.verbs.insight.history import reference
 from knarr.formats.units import format_duration_s
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.network.http_proxy import open_url
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
 """The environment variable with the URL of an OpenTelemetry collector to which traces are sent."""
@@ -37,8 +42,6 @@ async def trace(
     """
     response = await client.trace(pb.TraceRequest(object=reference(context, words)))
     if output_format == "json":
-        from google.protobuf.json_format import MessageToDict
-
         cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     elif output_format == "otlp":
         cli.echo(json_text(request_of(response), indent=4), raw=True)
@@ -71,11 +74,6 @@ def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
 
 def _send(endpoint: str, response: pb.TraceResponse) -> None:
     """Post the trace to a collector. Raises CtlError."""
-    from urllib.error import URLError
-    from urllib.request import Request
-
-    from knarr.network.http_proxy import open_url
-
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, which is not a URL such as http://localhost:4318")
     url = f"{endpoint.rstrip('/')}{PATH}"

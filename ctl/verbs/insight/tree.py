@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
+lazy from google.protobuf.json_format import MessageToDict
+
 from knarr.control.client import Client
 from knarr.control.commands.output import json_text
 from knarr.ctl.client.command import cluster_command
@@ -9,6 +11,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.insight.history import reference, url_line
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.ctl.client.objects import client_insight
 
 
 @cluster_command()
@@ -21,14 +24,10 @@ async def tree(
     """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
     ref = reference(context, words)
     if client.is_http:
-        from knarr.ctl.client.objects import client_insight
-
         response = await client_insight.tree(client, ref)
     else:
         response = await client.tree(pb.TreeRequest(object=ref))
     if output_format:
-        from google.protobuf.json_format import MessageToDict
-
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     for line in (*render(response.root), *await url_line(context, client, ref)):
         cli.echo(line)

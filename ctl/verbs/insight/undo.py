@@ -24,6 +24,7 @@ from knarr.ctl.verbs.insight.undo_safety import find_owned_claim, find_survivor,
 from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.ctl.projects.watch.images import Images
 
 VERSIONS = 200
 """How many versions of an object are searched for its last change by a user."""
@@ -164,8 +165,6 @@ async def _check(context: Context, client: Client, plan: UndoPlan) -> None:
     if plan.desired is None or plan.kept_because:
         return
     for image in earlier_dev_images(plan.current, plan.desired):
-        from knarr.ctl.projects.watch.images import Images
-
         if context.is_own_cluster() and not Images(context).find(image):
             raise CtlError(
                 f"{plan.title} would need the image {image}, which 'ctl dev' has removed since. "

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from shutil import get_terminal_size
 
+lazy from google.protobuf.json_format import MessageToDict
+
 from knarr.control.api.kinds import KNOWN, UnknownKind, missing_type_hint
 from knarr.control.client import Client, errors
 from knarr.control.commands.listing import page_size
@@ -25,6 +27,10 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.insight.history import reference, url_line
 from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.control.api.gateway import names
+lazy from knarr.ctl.client.docker import why as why_containers
+lazy from knarr.ctl.client.docker.engine import Client as Engine
+lazy from knarr.ctl.client.docker.engine import connect
 
 LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
 """The kinds in which a bare name is looked up, after pods."""
@@ -59,9 +65,6 @@ def why(
         raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
     kind, _, name = "/".join(words).partition("/")
     if kind in CONTAINER_KINDS and not verb:
-        from knarr.ctl.client.docker import why as why_containers
-        from knarr.ctl.client.docker.engine import connect
-
         engine = connect(context)
         response = why_containers.explain(engine, name) if name else why_containers.overview(engine)
         return _print(context, response, output_format)
@@ -94,9 +97,6 @@ def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.Wh
     """Explain one or all Docker containers. Return None if that fails, or if the command targets another cluster."""
     with suppress(CtlError, OSError):
         if (not has_cluster or context.is_own_cluster()) and (path := context.listening_engine_socket()):
-            from knarr.ctl.client.docker import why as why_containers
-            from knarr.ctl.client.docker.engine import Client as Engine
-
             return why_containers.explain(Engine(path), name) if name else why_containers.overview(Engine(path), False)
     return None
 
@@ -128,8 +128,6 @@ def _print(
     for explanation in (response, *response.problems):
         _complete_steps(context, explanation, keeps_user)
     if output_format:
-        from google.protobuf.json_format import MessageToDict
-
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     # In a terminal, the wrapping is left to cli.inform, which keeps commands and URLs whole.
     width = sys.maxsize if columns_of(sys.stdout) else min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX)
@@ -174,8 +172,6 @@ async def _resolve_target(context: Context, client: Client, words: Sequence[str]
 
 async def _find_gateway_object(client: Client, name: str, namespace: str) -> str:
     """Return ``TYPE/NAME`` for the route or Gateway with this name, or an empty string."""
-    from knarr.control.api.gateway import names
-
     await discover_gateway_api(client)
     installed = [resource for resource in (*names.ROUTES.values(), names.GATEWAYS) if resource in KNOWN.defined()]
     with suppress(errors.NotFound, errors.Forbidden):

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
 from typing import TYPE_CHECKING, Any
+lazy from datetime import datetime
 
 from knarr.control.api.kinds import by_message
 from knarr.control.api.serialization.documents import Manifest
@@ -19,6 +20,10 @@ from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
 from knarr.ctl.verbs.manifests.apply import apply_on_server
+lazy from knarr.ctl.lib.parsing.timestamps import format_local, parse_moment
+lazy from knarr.ctl.verbs.insight.history import reference
+lazy from knarr.ctl.verbs.read.get import get_one
+lazy from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -110,13 +115,6 @@ async def _diff_history(
     context: Context, client: Client, words: Sequence[str], start: str, end: str, with_managers: bool
 ) -> Iterator[str]:
     """The changes to an object between two points in time."""
-    from datetime import datetime
-
-    from knarr.ctl.lib.parsing.timestamps import format_local, parse_moment
-    from knarr.ctl.verbs.insight.history import reference
-    from knarr.ctl.verbs.read.get import get_one
-    from knarr.protos.knarr import insight_pb2 as pb
-
     kind, name = one_object(words)
     ref = reference(context, words)
     now = datetime.now().astimezone()

@@ -5,6 +5,7 @@ from pathlib import Path
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
 from knarr.storage.files import writing_privately
+lazy from knarr.ctl.lib.kustomize.build import build
 
 
 @cli.command()
@@ -14,8 +15,6 @@ def kustomize(
     file: str = cli.option("-o", "--output", default="", metavar="FILE", help="File to write the manifests to."),
 ) -> None:
     """Build the kustomization in a directory and print its manifests; 'ctl apply -k DIRECTORY' applies them."""
-    from knarr.ctl.lib.kustomize.build import build
-
     text = build(Path(directory))
     if file:
         with writing_privately(Path(file)) as output:

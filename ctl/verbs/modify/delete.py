@@ -18,6 +18,8 @@ from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 from knarr.ctl.verbs.fastpath.client import split
 from knarr.ctl.verbs.fastpath.delete import grace_s
+lazy from knarr.ctl.local.membership.controlplane import control_planes_among, remove_lost_member
+lazy from knarr.ctl.verbs.common.raw import send_raw
 
 
 async def delete(
@@ -39,8 +41,6 @@ async def delete(
 ) -> None:
     """Run ``ctl delete`` on the client side, for the cases that the fast path does not handle."""
     if raw:
-        from knarr.ctl.verbs.common.raw import send_raw
-
         selectors = {"--selector": which["selector"], "--field-selector": which["field_selector"]}
         refuse_with("--raw", {"TYPE or NAME": resources, **selectors, "--all": which["everything"]})
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--interactive": interactive})
@@ -72,8 +72,6 @@ async def delete(
     control_planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in control_planes:
-        from knarr.ctl.local.membership.controlplane import remove_lost_member
-
         cli.echo(remove_lost_member(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
         await _wait(client, done, timeout_s)
@@ -101,8 +99,6 @@ def _control_planes(context: Context, targets: Sequence[Target], force: bool) ->
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
-    from knarr.ctl.local.membership.controlplane import control_planes_among  # here: other objects need none of this
-
     return control_planes_among(context.layout, nodes, force)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
+lazy from datetime import datetime
 
 from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
@@ -22,6 +23,9 @@ from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing.table import StreamingTable, render
+lazy from knarr.concurrency.tasks import TaskGroup
+lazy from knarr.ctl.lib.parsing.timestamps import age, format_local, parse_moment
+lazy from knarr.ctl.verbs.common.raw import print_raw
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -123,10 +127,6 @@ async def get(
 
 async def _resolve_past_time(client: Client, text: str, options: Options) -> Options:
     """Return the options for showing the objects at a past time, and print that time."""
-    from datetime import datetime
-
-    from knarr.ctl.lib.parsing.timestamps import age, format_local, parse_moment
-
     now = datetime.now().astimezone()
     request = parse_moment(text, now)
     try:
@@ -145,8 +145,6 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
 
 
 def _raw(context: Context, path: str, has_arguments: bool, output_format: str) -> None:
-    from knarr.ctl.verbs.common.raw import print_raw
-
     if has_arguments:
         raise CtlError("arguments may not be passed when --raw is specified")
     if output_format:
@@ -278,8 +276,6 @@ class Table:
 
 async def _watch(client: Client, requests: Sequence[Request], options: Options, only_changes: bool) -> None:
     """Print the objects of each kind, then their changes, until Ctrl-C."""
-    from knarr.concurrency.tasks import TaskGroup
-
     async with TaskGroup() as tasks:
         for request in requests:
             if len(request.names) > 1:

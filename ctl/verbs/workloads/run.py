@@ -21,6 +21,9 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.verbs.common.local_patch import apply_patch
 from knarr.ctl.verbs.create.common import create_objects
+lazy from knarr.concurrency.tasks import shielded
+lazy from knarr.ctl.lib.console.streams import wait_until_running
+lazy from knarr.ctl.verbs.containers.attach_session import attach_or_print_log
 
 if TYPE_CHECKING:
     from knarr.protos.k8s import core_v1_pb2 as core
@@ -118,10 +121,6 @@ def run(
 
 
 async def _create_and_attach(client: Client, obj: core.Pod, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
-    from knarr.concurrency.tasks import shielded
-    from knarr.ctl.lib.console.streams import wait_until_running
-    from knarr.ctl.verbs.containers.attach_session import attach_or_print_log
-
     stored: core.Pod | None = None
 
     async def create() -> core.Pod:

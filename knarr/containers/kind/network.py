@@ -16,6 +16,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+lazy import aiohttp
+
 from knarr.containers.kind import NETWORK
 from knarr.storage.stored_records import from_stored
 
@@ -67,8 +69,6 @@ def follow_pointers(directory: Path) -> list[ClusterRecord]:
 
 async def list_containers(docker_socket: Path, timeout_s: float) -> list[Container]:
     """Return the running containers of a Docker daemon, or an empty list if the daemon does not respond."""
-    import aiohttp
-
     try:
         async with (
             asyncio.timeout(timeout_s),

@@ -7,6 +7,8 @@ The names are imported on first use, because the ingress and short commands need
 process is 10 MiB smaller.
 """
 
+lazy from importlib import import_module
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -40,7 +42,5 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module
-
     value = globals()[name] = getattr(import_module(f"{__name__}.{_LAZY_MODULES.get(name, 'call')}"), name)
     return value

@@ -5,6 +5,8 @@ handles connection-level frames, and applies flow control. It does not decode he
 clients and the ingress use it, and it avoids slow imports so that short commands start quickly.
 """
 
+lazy from collections import deque
+
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.frames import (
     FRAME_BYTES_MAX,
@@ -17,7 +19,6 @@ from knarr.rpc.http2.frames import (
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections import deque
     from collections.abc import Callable, Iterable
     from typing import Any
 
@@ -177,8 +178,6 @@ class Core:
     def write(self, stream: Stream, pieces: Iterable[bytes]) -> None:
         """Queue body data on a stream, and send as much as flow control allows."""
         if stream.pending is None:
-            from collections import deque  # short-lived commands rarely need it
-
             stream.pending = deque()
         for piece in filter(None, pieces):
             stream.pending.append(piece)

@@ -4,6 +4,7 @@ import asyncio
 from binascii import Error as NotBase64
 from collections import deque
 from urllib.parse import unquote
+lazy from base64 import b64decode
 
 import grpc
 
@@ -106,8 +107,6 @@ def status_of(fields: list[tuple[bytes, bytes]]) -> Status:
 def _value(name: str, value: bytes) -> str | bytes:
     if not name.endswith("-bin"):
         return value.decode("latin-1")
-    from base64 import b64decode  # imported lazily: only errors have such metadata
-
     try:
         return b64decode(value + b"=" * (-len(value) % 4))
     except NotBase64:

@@ -11,6 +11,7 @@ from datetime import datetime
 from knarr.rpc.x509 import names
 from knarr.rpc.x509.certificate import Certificate
 from knarr.rpc.x509.policies import are_policies_valid
+lazy from knarr.rpc.x509.signatures import verify_signature
 
 SERVER_AUTH = "1.3.6.1.5.5.7.3.1"
 CLIENT_AUTH = "1.3.6.1.5.5.7.3.2"
@@ -117,8 +118,6 @@ def _check_certificate(certificate: Certificate, now: datetime) -> None:
 
 def _check_issuer(issuer: Certificate, chain: Chain, now: datetime) -> None:
     """Raise ValueError unless ``issuer`` is a valid CA that signed the last certificate in ``chain``."""
-    from knarr.rpc.x509.signatures import verify_signature  # imported here: cryptography is slow to load
-
     if (issuer.version == 3 and not issuer.is_ca) or not issuer.has_signing_usage:
         raise ValueError("the issuer is not allowed to sign certificates")
     _check_certificate(issuer, now)

@@ -9,6 +9,8 @@ import ssl
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
+lazy import base64
+lazy import hashlib
 
 from knarr.formats.http_head import parse_response_head
 from knarr.streams.transport import send_nowait
@@ -68,8 +70,6 @@ async def _handshake(
 
     Raises UpgradeRefused or ConnectionBroken.
     """
-    import base64
-
     key = base64.b64encode(os.urandom(16)).decode()
     send_nowait(
         writer,
@@ -93,7 +93,4 @@ async def _handshake(
 
 def _accept(key: str) -> str:
     """Compute the ``Sec-WebSocket-Accept`` header for a client's key."""
-    import base64
-    import hashlib
-
     return base64.b64encode(hashlib.sha1((key + _ACCEPT_SUFFIX).encode(), usedforsecurity=False).digest()).decode()

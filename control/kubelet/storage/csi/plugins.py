@@ -22,6 +22,8 @@ from knarr.protos.csi import registration_pb2 as registration
 from knarr.protos.csi.csi_pb2_grpc import NodeStub
 from knarr.protos.csi.registration_pb2_grpc import RegistrationStub
 from knarr.rpc.serving import open_channel
+lazy from knarr.processes import inotify  # the simulated kubelet imports this module, also outside Linux
+lazy from knarr.protos.k8s.resource_v1_pb2 import ResourceSlice
 
 log = logging.getLogger(__name__)
 
@@ -60,8 +62,6 @@ class Plugins:
 
     async def run(self) -> None:
         """Register and forget drivers until canceled."""
-        from knarr.processes import inotify  # the simulated kubelet imports this module, also outside Linux
-
         self._registry_dir.mkdir(parents=True, exist_ok=True)
         with inotify.DirectoryWatcher(inotify.ENTRIES, POLL_S) as watcher:
             while True:
@@ -101,8 +101,6 @@ class Plugins:
 
     async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""
-        from knarr.protos.k8s.resource_v1_pb2 import ResourceSlice
-
         self._wipe_at = math.inf
         try:
             for resource_slice in (

@@ -25,6 +25,8 @@ from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
 from knarr.trees.keep import is_user_xattr
 from knarr.trees.tar_reader import chunks_of, read_tar
+lazy from knarr.cri_runtime.build import archives
+lazy from knarr.cri_runtime.images.layers.layer import LayerReader
 
 # The bits of Go's fs.FileMode.
 _DIRECTORY = 1 << 31
@@ -228,11 +230,8 @@ async def end_call(stream: Stream) -> None:
 
 def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
     """Decompress an archive to ``target``. Blocks. Raises ImageError, OSError."""
-    from knarr.cri_runtime.build.archives import decompress
-    from knarr.cri_runtime.images.layers.layer import LayerReader
-
     archive.seek(0)
-    with LayerReader(decompress(cast(BinaryIO, archive))) as reader:
+    with LayerReader(archives.decompress(cast(BinaryIO, archive))) as reader:
         shutil.copyfileobj(reader, target)
 
 

@@ -6,6 +6,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+lazy from cryptography import x509
+
 from knarr.concurrency.tasks import gather
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.doctor.errors import FactUnavailable
@@ -15,6 +17,15 @@ from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.layout import ETCD
 from knarr.ctl.local.state.local_https import ca_directory
 from knarr.ctl.local.upstream.binaries import check_directory
+lazy from knarr.ctl.local.external_etcd.connection import health as etcd_health
+lazy from knarr.ctl.local.host import external_runtime, processes
+lazy from knarr.ctl.local.host.certificates import files_in_use, served_problem
+lazy from knarr.ctl.local.host.health import is_healthy
+lazy from knarr.ctl.local.host.supervisor_client import renewal_failure
+lazy from knarr.ctl.local.state.pki import find_exposed_keys
+lazy from knarr.ctl.local.trust.record import read_record
+lazy from knarr.ctl.local.trust.replacement import describe_outdated
+lazy from knarr.network.local_ca import read_ca
 
 
 class Certificate(NamedTuple):
@@ -43,18 +54,14 @@ class ClusterFacts(Program):
         """The external etcd's health, as a flag and a message, or None if no external etcd is configured."""
         if not self.layout.settings.exists() or not self.settings.store:
             return None
-        from knarr.ctl.local.external_etcd.connection import health
-
-        return asyncio.run(health(self.cluster))
+        return asyncio.run(etcd_health(self.cluster))
 
     @cached_property
     def foreign_runtime(self) -> tuple[bool, str] | None:
         """The external container runtime's health, as a flag and a message, or None if none is configured."""
         if not self.layout.settings.exists() or not self.settings.runtime:
             return None
-        from knarr.ctl.local.host.external_runtime import health
-
-        return health(self.settings.runtime)
+        return external_runtime.health(self.settings.runtime)
 
     @cached_property
     def kubernetes(self) -> tuple[bool, str] | None:
@@ -71,9 +78,6 @@ class ClusterFacts(Program):
         return True, f"{name} ({directory})"
 
     async def _states(self, to_check: list[Component]) -> dict[str, str]:
-        from knarr.ctl.local.host import processes
-        from knarr.ctl.local.host.health import is_healthy
-
         async def state(component: Component) -> str:
             if processes.find(component, self.layout) is None:
                 return "Stopped"
@@ -85,10 +89,6 @@ class ClusterFacts(Program):
     @cached_property
     def certificates(self) -> list[Certificate]:
         """The certificates that the cluster's components use."""
-        from cryptography import x509
-
-        from knarr.ctl.local.host.certificates import files_in_use
-
         certificates = []
         for path in [*files_in_use(self.cluster), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
             with suppress(FileNotFoundError):
@@ -101,8 +101,6 @@ class ClusterFacts(Program):
     @cached_property
     def served_certificates(self) -> dict[str, str]:
         """An error message for each running component that serves an expiring or outdated certificate."""
-        from knarr.ctl.local.host.certificates import served_problem
-
         running = [name for name, state in self.components.items() if state != "Stopped"]
         to_check = [component for component in components(self.cluster) if component.name in running]
         problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in to_check}
@@ -111,15 +109,11 @@ class ClusterFacts(Program):
     @cached_property
     def renewal_failure(self) -> str:
         """The error from the supervisor's last certificate renewal, or an empty string."""
-        from knarr.ctl.local.host.supervisor_client import renewal_failure
-
         return renewal_failure(self.layout)
 
     @cached_property
     def exposed_keys(self) -> list[Path]:
         """The keys that other users have permission to access."""
-        from knarr.ctl.local.state.pki import find_exposed_keys
-
         return find_exposed_keys(self.layout.pki)
 
     @cached_property
@@ -128,10 +122,6 @@ class ClusterFacts(Program):
         directory = ca_directory(self.layout)
         if not directory.exists():
             return None
-        from knarr.ctl.local.trust.record import read_record
-        from knarr.ctl.local.trust.replacement import describe_outdated
-        from knarr.network.local_ca import read_ca
-
         try:
             return describe_outdated(read_ca(directory), read_record())
         except CtlError as err:

@@ -6,10 +6,12 @@ import time
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
+lazy import ctypes
 
 from knarr.ctl.local.doctor.facts.kernel import Kernel
 from knarr.ctl.local.doctor.facts.parsing import mount_of
 from knarr.linux.privileges import PRIVILEGES
+lazy from knarr.linux.libc import syscall
 
 
 class Disk(NamedTuple):
@@ -67,10 +69,6 @@ class DiskAndClock(Kernel):
     @cached_property
     def is_clock_synchronised(self) -> bool:
         """Whether a program synchronises the clock, such as systemd-timesyncd or chronyd. Source: adjtimex(2)."""
-        import ctypes
-
-        from knarr.linux.libc import syscall
-
         timex_bytes = 208
         time_error = 5
         return syscall("adjtimex", ctypes.create_string_buffer(timex_bytes)) != time_error

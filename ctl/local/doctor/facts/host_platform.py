@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+lazy import pwd
 
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.doctor.errors import FactUnavailable
@@ -19,6 +20,8 @@ from knarr.linux import compat, host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 from knarr.processes.child import Child
+lazy from knarr.ctl.local.host.rootless.namespaces import keeper_command, read_record
+lazy from knarr.ctl.local.host.systemd import is_installed, unit_name
 
 CONTAINER = "a container"
 CHROOT = "a chroot"
@@ -85,8 +88,6 @@ class Platform(Kernel):
         if self.has_live_namespaces:
             return bool(self._record.ranges)
         if ranges := id_mapping.subordinate_ranges():
-            from knarr.ctl.local.host.rootless.namespaces import keeper_command
-
             argv = keeper_command("doctor", CLONE_NEWUSER)
             with closing(Child(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)) as keeper:
                 if keeper.stdout and keeper.stdout.readline() == b"0\n":
@@ -96,8 +97,6 @@ class Platform(Kernel):
     @cached_property
     def has_cgroup(self) -> bool:
         """Whether a rootless cluster has, or would get, a cgroup from the user's systemd."""
-        from knarr.ctl.local.host.systemd import unit_name
-
         return bool(
             self._record.has_cgroup if self.has_live_namespaces else cgroup.scope_command(unit_name(self.layout))
         )
@@ -114,8 +113,6 @@ class Platform(Kernel):
     @cached_property
     def lingers(self) -> bool:
         """Whether the user's systemd keeps running after the last logout."""
-        import pwd
-
         with suppress(KeyError):
             return Path("/var/lib/systemd/linger", pwd.getpwuid(self.user).pw_name).exists()
         return False
@@ -123,8 +120,6 @@ class Platform(Kernel):
     @cached_property
     def starts_at_boot(self) -> bool:
         """Whether the cluster has a systemd unit."""
-        from knarr.ctl.local.host.systemd import is_installed
-
         return is_installed(self.layout)
 
     @cached_property
@@ -162,8 +157,6 @@ class Platform(Kernel):
 
     @cached_property
     def _record(self) -> Any:
-        from knarr.ctl.local.host.rootless.namespaces import read_record
-
         return read_record(self.layout)
 
 

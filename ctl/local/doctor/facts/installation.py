@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
+lazy from importlib import metadata
 
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.sudo import as_typed, caller, with_sudo
@@ -123,8 +124,6 @@ class Program:
     @cached_property
     def requirements(self) -> dict[str, str]:
         """Maps each of knarr's requirements to the installed version, or to an empty string if it is missing."""
-        from importlib import metadata
-
         try:
             needed = [requirement for requirement in metadata.requires("knarr") or () if ";" not in requirement]
         except metadata.PackageNotFoundError as err:

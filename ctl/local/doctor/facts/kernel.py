@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
+lazy import gzip
 
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.installation import Program
@@ -81,8 +82,6 @@ class Kernel(Program):
     @cached_property
     def kernel_config(self) -> dict[str, str]:
         """The kernel's build options, keyed by name without the ``CONFIG_`` prefix."""
-        import gzip
-
         with suppress(FileNotFoundError):
             return parse_config(gzip.decompress((PROC / "config.gz").read_bytes()).decode())
         for path in (Path(f"/boot/config-{self.release}"), Path("/lib/modules", self.release, "config")):

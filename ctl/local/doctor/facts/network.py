@@ -18,9 +18,16 @@ from knarr.ctl.local.state.ranges import NETWORKS
 from knarr.ctl.local.state.reservations import is_reserved
 from knarr.ctl.local.state.settings import PORTS, Settings
 from knarr.linux import resolver
+lazy from knarr.cri_runtime.engine import stored
+lazy from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
+lazy from knarr.cri_runtime.network import host_routes
+lazy from knarr.ctl.local.host import firewall, processes
+lazy from knarr.ctl.local.host.converge import missing
+lazy from knarr.ctl.local.host.port_conflicts import dead_redirects, forwarding_conflict, service_conflicts
+lazy from knarr.ctl.local.host.port_forwarder.gateway import PROGRAMS
+lazy from knarr.storage.stored_records import from_stored
 
 if TYPE_CHECKING:
-    from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
     from knarr.cri_runtime.linux.links import Prefix
     from knarr.ctl.local.host.port_conflicts import Conflict
     from knarr.linux.firewall.plan import Obstacle
@@ -36,8 +43,6 @@ class Network(Program):
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:
         """The ports that stopped components need, but that other programs are using."""
-        from knarr.ctl.local.host.converge import missing
-
         stopped = missing(self.layout, components(self.cluster))
         by_port = {error.port: error for error in ports.taken_addresses(stopped)}
         return list(by_port.values())
@@ -45,37 +50,26 @@ class Network(Program):
     @cached_property
     def service_conflicts(self) -> list[Conflict] | None:
         """The Service ports that the proxy cannot open, or None if the proxy is stopped or unresponsive."""
-        from knarr.ctl.local.host import processes
-        from knarr.ctl.local.host.port_conflicts import service_conflicts
-
         is_running = self.layout.settings.exists() and processes.find(proxy(self.cluster), self.layout)
         return service_conflicts(self.settings) if is_running else None
 
     @cached_property
     def dead_redirects(self) -> list[Conflict]:
         """The host's ports that are still redirected to a killed process of the cluster."""
-        from knarr.ctl.local.host.port_conflicts import dead_redirects
-
         return dead_redirects(self.cluster) if self.layout.settings.exists() else []
 
     @cached_property
     def uplink_programs(self) -> list[str]:
         """The installed programs that can carry a rootless cluster's outgoing traffic."""
-        from knarr.ctl.local.host.port_forwarder.gateway import PROGRAMS
-
         return [name for name in PROGRAMS if shutil.which(name)]
 
     def forwarding_conflict(self, port: dict[str, str]) -> Conflict:
         """Explain why the port forwarder cannot open ``port``, an entry from its status report."""
-        from knarr.ctl.local.host.port_conflicts import forwarding_conflict
-
         return forwarding_conflict(port)
 
     @cached_property
     def port_offset_command(self) -> str:
         """The command that starts the cluster on free ports."""
-        from knarr.ctl.local.host import processes
-
         offset = ports.free_shift()
         command = f"{self.ctl} up --port-offset {offset}"
         if self.settings.api_port and self._is_http_port_taken:  # the offset does not apply to an explicit port
@@ -112,8 +106,6 @@ class Network(Program):
     @cached_property
     def all_routes(self) -> list[tuple[Prefix, str]]:
         """Like ``routes``, but including IPv6, and the other routing tables, which many VPNs use."""
-        from knarr.cri_runtime.network import host_routes
-
         names = dict(socket.if_nameindex())
         routes = [(route.destination, names.get(route.device, "*")) for route in host_routes.read()]
         return [(network, device) for network, device in routes if device != "lo" and not device.startswith("knarr")]
@@ -121,10 +113,6 @@ class Network(Program):
     @cached_property
     def docker_networks(self) -> list[DockerNetwork]:
         """The Docker networks that users have created. They are read from disk, so that the engine need not start."""
-        from knarr.cri_runtime.engine import stored
-        from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
-        from knarr.storage.stored_records import from_stored
-
         directory = self.layout.state_dir / "networks"
         networks = []
         for path in sorted(directory.iterdir()) if directory.exists() else ():  # glob would hide a PermissionError
@@ -136,8 +124,6 @@ class Network(Program):
     @cached_property
     def obstacles(self) -> list[Obstacle]:
         """The firewall rules that would drop pod or Service traffic. Raises PermissionError without root."""
-        from knarr.ctl.local.host import firewall
-
         if os.geteuid() != 0:
             raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")
         is_up = any(name == self.settings.bridge for _, name in socket.if_nameindex())

@@ -17,6 +17,12 @@ import sys
 import time
 from contextlib import suppress
 
+# As a script, this module can import others only once sys.path is set.
+# As a script, this module can import others only once sys.path is set.
+lazy from knarr.ctl.supervisor import children, policy
+lazy from knarr.ctl.supervisor.spec import describe_exit, exit_reason
+lazy from knarr.linux import compat
+
 ADOPTED_POLL_S = 0.5
 """How often to check whether a port forwarder has exited, if it is not a child of this process."""
 
@@ -25,8 +31,6 @@ class Monitor:
     """Keeps a port forwarder running for the namespaces of the process ``keeper_pid``, until that process exits."""
 
     def __init__(self, keeper_pid: int, report: str, restarts: str) -> None:
-        from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
-
         self._keeper_pid = keeper_pid
         self._report = report
         self._restarts_file = restarts
@@ -35,9 +39,6 @@ class Monitor:
 
     def run(self) -> None:
         """Start and restart the port forwarder for as long as the cluster's namespaces exist."""
-        from knarr.ctl.supervisor import children, policy
-        from knarr.ctl.supervisor.spec import describe_exit, exit_reason
-
         log = "/proc/self/fd/2"
         restarts = 0
         failures = 0
@@ -59,8 +60,6 @@ class Monitor:
 
     def _start(self) -> int:
         """Start a forwarder, and wait until it is ready or has failed. Returns its pid, or 0 if one already runs."""
-        from knarr.linux import compat
-
         if (namespace := self._lock_network()) is None:
             return 0
         response, ready = os.pipe()

@@ -11,6 +11,7 @@ from typing import Any
 
 from knarr.ctl.local.state.errors import ComponentFailed
 from knarr.linux import compat
+lazy from knarr.ctl.local.host.processes import log_tail
 
 REPORT = "outside.json"
 """The file that lists the forwarded ports."""
@@ -42,8 +43,6 @@ def ensure(keeper_pid: int, directory: Path, log: Path) -> None:
                 fcntl.flock(output, fcntl.LOCK_UN)
             time.sleep(RETRY_S)
     if not is_up:
-        from knarr.ctl.local.host.processes import log_tail
-
         raise ComponentFailed("the forwarder", "cannot connect the cluster to the network", log, log_tail(log))
 
 

@@ -10,11 +10,11 @@ import os
 import signal
 import sys
 
+lazy from knarr.linux import compat  # as a script, this module can import others only once sys.path is set
+
 
 def main(flags: int, member: int = 0) -> None:
     """Keep the namespaces alive until a signal terminates this process."""
-    from knarr.linux import compat
-
     libc = ctypes.CDLL(None, use_errno=True)
     failed = libc.setns(compat.pidfd_open(member), flags) if member else libc.unshare(flags)
     print(ctypes.get_errno() if failed else 0, flush=True)

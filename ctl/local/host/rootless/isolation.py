@@ -23,6 +23,7 @@ from knarr.linux.privileges import may_isolate
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE, is_requested
 from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 from knarr.storage.files import replace_file
+lazy from knarr.cri_runtime.ptrace_isolation import fence
 
 SETTING = ISOLATION_VARIABLE
 NAMESPACES, PTRACE = "namespaces", "ptrace"
@@ -144,8 +145,6 @@ def may_choose_ptrace() -> bool:
 
     ptrace alone is not a security boundary, so Landlock or a sandbox around knarr must also protect the host's files.
     """
-    from knarr.cri_runtime.ptrace_isolation import fence
-
     return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter() or compat.IS_GVISOR
 
 

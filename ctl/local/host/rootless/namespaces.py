@@ -75,6 +75,7 @@ from knarr.processes.subprocesses import describe_failure, memory_file
 from knarr.storage.disk_reserve import make_room
 from knarr.storage.files import is_at
 from knarr.storage.stored_records import from_stored
+lazy from knarr.ctl.local.host.rootless import id_changes
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
 NAMESPACES = (
@@ -267,11 +268,8 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
 def _adapt_to_ids(layout: Layout, before: Record, after: Record) -> None:
     """Prepare the stored data, and warn the user, if the subordinate IDs have changed. Raises OSError."""
     ranges = {kind: [(first, count) for first, count in rows] for kind, rows in before.ranges.items()}  # JSON has lists
-    if ranges != after.ranges:
-        from knarr.ctl.local.host.rootless import id_changes
-
-        if warning := id_changes.prepare(layout, ranges, after.ranges):
-            cli.echo(f"warning: {warning}", err=True)
+    if ranges != after.ranges and (warning := id_changes.prepare(layout, ranges, after.ranges)):
+        cli.echo(f"warning: {warning}", err=True)
 
 
 def read_record(layout: Layout) -> Record:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
+lazy import asyncio
 
 from knarr.control.api.kind import Kind
 from knarr.control.client import Client, errors
@@ -69,8 +70,6 @@ def progress_of_revision(obj: Workload, revision: int) -> tuple[str, bool]:
 
 async def _wait(client: Client, obj: Workload, revision: int, text: str, deadline: float | None) -> None:
     """Print a rollout's progress until it completes. Raises CtlError at the monotonic time ``deadline``."""
-    import asyncio
-
     try:
         async with asyncio.timeout(None if deadline is None else deadline - time.monotonic()):
             await _follow(client, obj, revision, text)
