@@ -73,7 +73,7 @@ class Login:
     proxy: str = field(default="", repr=False)
     plugin_config: Mapping[str, Any] | None = field(default=None, repr=False)
     is_uncompressed: bool = False
-    provider: OidcProvider | None = None
+    provider: "OidcProvider | None" = None  # noqa: UP037 - a dataclass would import the name
     needs_tls: bool = False
 
 
