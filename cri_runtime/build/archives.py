@@ -18,6 +18,7 @@ from knarr.cri_runtime.images.layers.layer import LayerReader, decompressed_chun
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree, owners_file
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.layers.unpack import unpack
+from knarr.formats import magic
 from knarr.linux.directories import remove_tree
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.tar_reader import is_header
@@ -58,11 +59,11 @@ def unpack_archive(
 
 def decompress(file: BinaryIO) -> BinaryIO:
     """Decompress bzip2 and xz, which ADD supports and layers do not. Other files are returned unchanged."""
-    magic = file.read(tarfile.BLOCKSIZE)
+    head = file.read(tarfile.BLOCKSIZE)
     file.seek(0)
-    if magic.startswith(b"BZh") and not is_header(magic):  # a plain archive starts with a file name
+    if head.startswith(magic.BZIP2) and not is_header(head):  # a plain archive starts with a file name
         return cast(BinaryIO, bz2.BZ2File(file))
-    if magic.startswith(b"\xfd7zXZ\0"):
+    if head.startswith(magic.XZ):
         return cast(BinaryIO, lzma.LZMAFile(file))
     return file
 

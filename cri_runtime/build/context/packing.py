@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.formats import magic
 from knarr.trees.entry import Entry
 from knarr.trees.keep import Keep, is_user_xattr
 from knarr.trees.pack import pack
@@ -18,7 +19,7 @@ from knarr.trees.walk import walk
 
 CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_user_xattr)
 _TAR_MAGIC_AT = 257
-_COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
+_COMPRESSED = (magic.GZIP, magic.BZIP2, magic.XZ, *magic.ZSTD)
 HEAD_BYTES = _TAR_MAGIC_AT + 5
 
 

@@ -10,14 +10,13 @@ from isal import isal_zlib
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
+from knarr.formats import magic
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor
 
-_GZIP_MAGIC = b"\x1f\x8b"
-_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _ZSTD_WINDOW_BITS_MAX = 27  # the default limit of the zstd program
 AHEAD = 4
 """How many chunks are decompressed ahead of the reader."""
@@ -79,11 +78,11 @@ class LayerReader(ChunkReader):
 
 def decompressed_chunks(blob: BinaryIO) -> Iterator[bytes]:
     """Yield the content of a gzip, zstd or plain file. The iteration raises UnsafeLayer for a damaged one."""
-    magic = blob.read(4)
+    head = blob.read(4)
     blob.seek(0)
-    if magic.startswith(_GZIP_MAGIC):
+    if head.startswith(magic.GZIP):
         return filter(None, _gunzip(blob))
-    if magic == _ZSTD_MAGIC:
+    if head.startswith(magic.ZSTD):
         return _unzstd(blob)
     return iter(lambda: blob.read(CHUNK_BYTES), b"")
 

@@ -47,7 +47,7 @@ from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.formats import go_json
+from knarr.formats import go_json, magic
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
 from knarr.trees.pack import pack
 from knarr.trees.tar_reader import chunks_of, read_tar
@@ -417,10 +417,10 @@ def _member(store: ImageStore, files: _Files, path: object, media_type: str) -> 
 
 def _with_compression_suffix(store: ImageStore, layer: Descriptor) -> Descriptor:
     with store.blobs.open(layer.digest) as file:
-        magic = file.read(4)
-    if magic.startswith(b"\x1f\x8b"):
+        head = file.read(4)
+    if head.startswith(magic.GZIP):
         suffix = "+gzip"
-    elif magic == b"\x28\xb5\x2f\xfd":
+    elif head.startswith(magic.ZSTD):
         suffix = "+zstd"
     else:
         suffix = ""

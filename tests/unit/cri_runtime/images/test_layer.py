@@ -27,8 +27,10 @@ DATA = bytes(range(256)) * 5000
         gzip.compress(DATA) + b"\0" * 512,
         zstd.compress(DATA),
         zstd.compress(DATA[:7]) + zstd.compress(DATA[7:]),
+        b"\x50\x2a\x4d\x18\4\0\0\0note" + zstd.compress(DATA),
+        b"\x5f\x2a\x4d\x18\0\0\0\0" + zstd.compress(DATA),
     ],
-    ids=["plain", "gzip", "members", "padded", "zstd", "frames"],
+    ids=["plain", "gzip", "members", "padded", "zstd", "frames", "skippable", "last skippable"],
 )
 def test_a_layer_reads_the_same_however_it_is_compressed(blob: bytes) -> None:
     with LayerReader(io.BytesIO(blob)) as first, LayerReader(io.BytesIO(blob)) as second:
