@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from knarr.control.api.serialization.parsing import ignore_warning, yaml_documents
 from knarr.control.client.kubeconfig import SECTIONS, mark_of, pem_file
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.rpc.tls import TLS
 from knarr.storage.user_files import read_file
 
@@ -69,7 +69,7 @@ def read_config(path: Path, warn: Callable[[str], object] = ignore_warning) -> d
     ``warn`` is called whenever a value is ignored, for example because of a duplicate key.
     """
     try:
-        documents = yaml_documents(decode_text(read_file(path)), warn=warn) or [{}]
+        documents = yaml_documents(decode_source(read_file(path)), warn=warn) or [{}]
     except UnicodeDecodeError as err:
         raise ConfigError(f"{path}: {err}") from err
     if (

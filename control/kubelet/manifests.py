@@ -14,7 +14,7 @@ from knarr.control.api.serialization.documents import yaml_documents
 from knarr.control.api.storage import claims
 from knarr.control.api.validation import validate
 from knarr.control.kubelet.storage.projection import objects_of_variables, objects_of_volumes
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ def read(path: Path, node: str) -> core.Pod:
         log.warning("a static pod's manifest loses a value", extra={"path": str(path), "cause": message})
 
     try:
-        return static_pod(decode_text(path.read_bytes()), str(path), node, warn)
+        return static_pod(decode_source(path.read_bytes()), str(path), node, warn)
     except (DecodeError, UnicodeDecodeError) as err:
         raise BadManifest(str(err)) from err
 

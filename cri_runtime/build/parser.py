@@ -16,7 +16,7 @@ from knarr.containers.image_names import base_name
 from knarr.cri_runtime.build.errors import DockerfileError, docker_warning
 from knarr.cri_runtime.build.expansion import has_open_quote, split_words
 from knarr.formats import go_json
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source, has_invalid_bytes
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
 _KNOWN_DIRECTIVES = ("syntax", "escape", "check")
@@ -27,7 +27,6 @@ _SHELL_HEREDOC = re.compile(r"""\d*<<-?\s*(['"]?)[A-Za-z_.][\w.-]*+\1(?=[>|&;]|\
 _HEREDOC_INSTRUCTIONS = ("RUN", "COPY", "ADD")
 _BLANKS = re.compile(r"[ \t\v\f]+")
 _DOCKER_LINE_BYTES_MAX = 65535
-_UNREADABLE = re.compile("[\udc80-\udcff]")
 _NO_CHECKS = "the check directive has no effect: this builder runs no build checks"
 BYTES_MAX = 4 << 20
 
@@ -93,7 +92,7 @@ def parse(data: bytes) -> Dockerfile:
     for node in nodes:
         flags = [name + (value or "") for name, value in node.flags]
         documents = [document.content for document in node.heredocs]
-        if _UNREADABLE.search("".join([node.keyword, *flags, node.text, *documents])):
+        if has_invalid_bytes("".join([node.keyword, *flags, node.text, *documents])):
             raise DockerfileError(node.line, "this is not UTF-8 text: save the Dockerfile in that encoding")
     wants_checks = re.search(r"error\s*=\s*(1|t)|experimental", directives.get("check", ""), re.IGNORECASE)
     if wants_checks:
@@ -117,7 +116,7 @@ def _text(data: bytes) -> str:
     Invalid bytes are preserved, because they may be part of a comment.
     """
     try:
-        return decode_text(data, "surrogateescape")
+        return decode_source(data)
     except UnicodeDecodeError as err:
         raise DockerfileError(0, str(err)) from err
 

@@ -14,6 +14,7 @@ from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.shim.hooks import OCI_VERSION, STATES
 from knarr.cri_runtime.shim.spec import Hook, Spec
 from knarr.formats import go_json
+from knarr.formats.text import decode_source
 from knarr.protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
@@ -90,7 +91,8 @@ def _parse(path: Path) -> Any:
         return go_json.loads(path.read_bytes(), _SPEC)
     from knarr.formats import yaml_reader
 
-    return go_json.normalize(next(iter(yaml_reader.load(path.read_text(), yaml_reader.KUBERNETES)), None), _SPEC)
+    documents = yaml_reader.load(decode_source(path.read_bytes()), yaml_reader.KUBERNETES)
+    return go_json.normalize(next(iter(documents), None), _SPEC)
 
 
 def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[int, Mapping[str, Any]]:

@@ -12,7 +12,7 @@ import hmac
 from collections.abc import Mapping
 from pathlib import Path
 
-from knarr.formats.text import decode_text, reason
+from knarr.formats.text import NOT_UTF8, decode_source, has_invalid_bytes, reason
 from knarr.linux.passwords import crypt
 
 _UNKNOWN = "$6$knarr$"
@@ -63,13 +63,15 @@ def _decode(text: str) -> tuple[str, str]:
 def load_users(path: Path) -> Users:
     """Read an htpasswd file. Raises UsersFileError."""
     try:
-        lines = decode_text(path.read_bytes()).split("\n")
+        lines = decode_source(path.read_bytes()).split("\n")
     except (OSError, UnicodeDecodeError) as err:
         raise UsersFileError(f"cannot read the users file {path}: {reason(err)}") from err
     hashes = {}
     for number, line in enumerate(lines, 1):
         if not line.strip() or line.startswith("#"):
             continue
+        if has_invalid_bytes(line):
+            raise UsersFileError(f"{path}:{number}: {NOT_UTF8}")
         name, colon, setting = line.strip().partition(":")
         try:
             if not setting.startswith("$"):

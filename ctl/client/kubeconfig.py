@@ -19,7 +19,7 @@ from knarr.ctl.lib.console.text_files import warn_about
 from knarr.ctl.lib.directories import make_user_directory
 from knarr.ctl.lib.errors import CtlError
 from knarr.formats import yaml_reader
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.formats.yaml_reader.scalars import quote_as_go
 from knarr.storage.files import replacing
 from knarr.storage.user_files import is_pipe, read_file
@@ -115,7 +115,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
             locks.enter_context(_locked(named))
         locks.enter_context(_locked(path))
         try:
-            text = decode_text(read_file(path))
+            text = decode_source(read_file(path))
         except FileNotFoundError:
             text = ""
         try:
@@ -140,7 +140,7 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
         return existing[0]
     for path in filter(is_pipe, existing):  # the command has already drained it
         _require_regular(path)
-    configs = {path: parse(decode_text(read_file(path)), warn_about(path)) for path in existing}
+    configs = {path: parse(decode_source(read_file(path)), warn_about(path)) for path in existing}
     before, after = merge([*configs.items()]), merge([*configs.items()])
     edit(after)
     for section in SECTIONS:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.storage.files import make_directory, replace_file
 from knarr.storage.user_files import read_file
 
@@ -57,7 +57,7 @@ def read(path: Path) -> Settings:
 
     try:
         documents = yaml_reader.load(
-            decode_text(read_file(path)), yaml_reader.GO_YAML_3, warn_about(path), convert=as_text
+            decode_source(read_file(path)), yaml_reader.GO_YAML_3, warn_about(path), convert=as_text
         )
     except FileNotFoundError:
         raise
@@ -86,10 +86,11 @@ def parse(data: object, path: Path) -> Settings:
 def write(path: Path, settings: Settings) -> None:
     """Write all keys. An existing file keeps its comments and order. Raises CtlError."""
     try:
-        text = decode_text(read_file(path)) if path.exists() else ""
+        text = decode_source(read_file(path)) if path.exists() else ""
         make_directory(path.parent)
         mode = path.stat().st_mode & 0o777 if path.exists() else 0o600
-        replace_file(path.resolve(), update_yaml(text, settings.rows()), mode, shared=True)
+        content = update_yaml(text, settings.rows()).encode(errors="surrogateescape")
+        replace_file(path.resolve(), content, mode, shared=True)
     except OSError as err:
         raise CtlError(f"cannot write {path}: {err.strerror}") from err
 

@@ -6,6 +6,7 @@ This module is pure (it does no I/O).
 import codecs
 
 UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+NOT_UTF8 = "not UTF-8 text: save the file as UTF-8"
 
 
 class NotUnicode(UnicodeDecodeError):
@@ -33,6 +34,19 @@ def reason(err: Exception) -> str:
     return (isinstance(err, OSError) and err.strerror) or str(err)
 
 
+def has_invalid_bytes(text: str) -> bool:
+    """Return whether a part of the result of :func:`decode_source` contains bytes that are not UTF-8."""
+    return to_unicode(text) != text
+
+
+def decode_source(data: bytes) -> str:
+    """Like :func:`decode_text`, for a format that has comments. Bytes that are not UTF-8 are kept as surrogates.
+
+    Such bytes do no harm in a comment, but the parser must refuse them in a value (see :func:`has_invalid_bytes`).
+    """
+    return decode_text(data, "surrogateescape")
+
+
 def decode_text(data: bytes, errors: str = "strict") -> str:
     """Return the text of a file with ``\\n`` line endings. Raises NotUnicode, a ValueError."""
     return decode_verbatim(data, errors).replace("\r\n", "\n").replace("\r", "\n")
@@ -46,7 +60,7 @@ def decode_verbatim(data: bytes, errors: str = "strict") -> str:
         cause = "the text starts with zero bytes, like UTF-32 or like UTF-16 without a byte order mark"
         raise NotUnicode(encoding, data, 0, 1, cause)
     try:
-        return data.decode(encoding, errors).removeprefix("\ufeff")
+        return data.decode(encoding, errors if encoding == "utf-8" else "strict").removeprefix("\ufeff")
     except UnicodeDecodeError as err:
         line = data[: err.start].decode(encoding, "replace").count("\n") + 1
         raise NotUnicode(encoding, data, err.start, err.end, f"line {line} is not {encoding.upper()} text") from err

@@ -12,7 +12,7 @@ from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.codec import DecodeError, from_yaml_documents
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.linux.constants import DN_CREATE, DN_DELETE, DN_MODIFY, DN_MULTISHOT, DN_RENAME, F_NOTIFY
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -30,7 +30,7 @@ class ManifestError(ValueError):
 def read_listeners(path: Path, node: str) -> dict[str, list[Listener]]:
     """The listeners of every service in the file, by ``namespace/name``. Raises ManifestError."""
     try:
-        objects = from_yaml_documents(decode_text(path.read_bytes()))
+        objects = from_yaml_documents(decode_source(path.read_bytes()))
     except OSError as err:
         raise ManifestError(f"cannot read {path}: {err.strerror}") from err
     except (DecodeError, UnicodeDecodeError) as err:

@@ -13,6 +13,7 @@ from typing import Any
 
 from knarr.concurrency.cpu_budget import YAML_BYTES_IN_LOOP, leave_loop
 from knarr.control.api.serialization.errors import ERRORS_MAX, DecodeError
+from knarr.formats.text import has_invalid_bytes
 
 JSON = Any
 
@@ -29,7 +30,7 @@ def yaml_documents(
     ``warn`` or ``duplicates`` is given. ``warn`` is a callback for such warnings, and ``duplicates`` is a list that
     collects the warnings about duplicate keys.
     """
-    if text.lstrip().startswith("{"):
+    if text.lstrip().startswith("{") and not has_invalid_bytes(text):  # the YAML reader reports such bytes
         try:
             if (documents := _json_documents(text)) is not None:
                 return documents

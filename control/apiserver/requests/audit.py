@@ -28,6 +28,7 @@ from knarr.control.api.serialization.encode import without_managed_fields
 from knarr.control.apiserver.requests.flow_control import Busy, Fairness, Seat
 from knarr.control.apiserver.requests.metrics import RequestMetrics
 from knarr.formats.rfc3339 import format_time
+from knarr.formats.text import decode_source
 
 if TYPE_CHECKING:
     from knarr.control.apiserver.identity import User
@@ -241,7 +242,7 @@ def _plain(content: object, rule: Rule) -> object:
 def read_policy(path: Path) -> list[Rule]:
     """Read the rules from an audit policy file. Raises PolicyError or OSError."""
     try:
-        return [_rule(entry) for entry in auditpolicy.parse_rules(path.read_text())]
+        return [_rule(entry) for entry in auditpolicy.parse_rules(decode_source(path.read_bytes()))]
     except ValueError as err:
         raise PolicyError(f"{path} is not a valid audit policy: {err}") from err
 

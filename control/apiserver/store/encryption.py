@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from knarr.control.api.codec import DecodeError, yaml_documents
 from knarr.control.api.kind import Kind
+from knarr.formats.text import decode_source
 
 PREFIX = b"k8s:enc:"
 BLOCK_BYTES, NONCE_BYTES = 16, 12
@@ -84,7 +85,7 @@ class Encryptor:
 def read_encryptor(path: Path) -> Encryptor:
     """Create an Encryptor from an EncryptionConfiguration file. Raises ConfigError or OSError."""
     try:
-        [config] = yaml_documents(path.read_text())
+        [config] = yaml_documents(decode_source(path.read_bytes()))
         if not isinstance(config, dict) or config.get("kind") != "EncryptionConfiguration":
             raise ValueError("its kind is not EncryptionConfiguration")
         rules: list[tuple[str, Sequence[Key]]] = []

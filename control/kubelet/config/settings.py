@@ -15,7 +15,7 @@ from knarr.control.api.formats import quantity
 from knarr.control.api.serialization.decode import DecodeError
 from knarr.control.api.serialization.documents import yaml_documents
 from knarr.control.kubelet.config.thresholds import SettingError, Threshold, parse_thresholds
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.formats.units import duration_s
 
 log = logging.getLogger(__name__)
@@ -311,7 +311,7 @@ def _file(args: argparse.Namespace) -> dict[str, Any]:
     if path is None and (default := args.root_dir / CONFIG).exists():
         path = default
     try:
-        return parse_configuration(decode_text(path.read_bytes()), str(path)) if path is not None else {}
+        return parse_configuration(decode_source(path.read_bytes()), str(path)) if path is not None else {}
     except UnicodeDecodeError as err:
         raise SettingError(f"{path}: {err}") from err
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats import wildcards
 from knarr.formats.patterns import PatternError, compile_set
-from knarr.formats.text import decode_text
+from knarr.formats.text import NOT_UTF8, decode_source, has_invalid_bytes
 
 DOCKERIGNORE = ".dockerignore"
 
@@ -47,7 +47,7 @@ class Ignore:
     def read(cls, content: bytes, name: object = DOCKERIGNORE) -> Ignore:
         """Parse a ``.dockerignore`` file. Raises BuildError, with ``name`` as the file name in the message."""
         try:
-            return cls(decode_text(content).split("\n"))
+            return cls(decode_source(content).split("\n"))
         except (UnicodeDecodeError, IgnoreError) as err:
             raise BuildError(0, f"{name}: {err}") from None
 
@@ -102,6 +102,8 @@ def _rule(number: int, line: str) -> _Rule | None:
     text = line.strip()
     if not text or line.startswith("#"):
         return None
+    if has_invalid_bytes(text):
+        raise IgnoreError(f"line {number} is {NOT_UTF8}")
     keeps = text.startswith("!")
     if text == "!":
         raise IgnoreError(f'line {number}: "!" needs a pattern after it')

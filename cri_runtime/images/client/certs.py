@@ -7,7 +7,6 @@ client certificate); containerd's hosts.md.
 """
 
 import os
-import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,7 +14,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from knarr.cri_runtime.images.client.trust import RegistriesFileError, Trust
-from knarr.formats.text import decode_text, reason
+from knarr.formats.text import reason
+from knarr.formats.toml import load_toml
 from knarr.network.http_proxy import is_loopback
 
 SYSTEM_DIRECTORIES = (Path("/etc/docker/certs.d"), Path("/etc/containers/certs.d"), Path("/etc/containerd/certs.d"))
@@ -94,7 +94,7 @@ def _certificates(directory: Path) -> Trust:
 
 def _read_hosts(file: Path) -> Directory:
     try:
-        body = tomllib.loads(decode_text(file.read_bytes()))
+        body = load_toml(file.read_bytes())
     except (OSError, ValueError) as err:
         raise RegistriesFileError(f"cannot read {file}: {reason(err)}") from err
     hosts = body.get("host", {})

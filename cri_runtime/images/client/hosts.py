@@ -19,7 +19,6 @@ The same goes for other names that resolve to 127.0.0.0/8, but they are tried wi
 """
 
 import ssl
-import tomllib
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, field, replace
@@ -37,6 +36,7 @@ from knarr.cri_runtime.images.client.certs import (
 )
 from knarr.cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, client_certificates, stamp
 from knarr.formats.text import decode_text, reason
+from knarr.formats.toml import load_toml
 from knarr.network.http_proxy import UrlLogin, is_loopback, split_login
 
 _DOCKER_HUB_API = f"https://{HUB_API_HOST}"
@@ -326,7 +326,7 @@ class _File(Mapping[str, Settings]):
 
 def _read(path: Path) -> dict[str, Settings]:
     try:
-        body = tomllib.loads(decode_text(path.read_bytes()))
+        body = load_toml(path.read_bytes())
     except (OSError, ValueError) as err:
         raise RegistriesFileError(f"cannot read the registries file {path}: {reason(err)}") from err
     return {_key(name): _settings(path, name, table) for name, table in _tables(body)}

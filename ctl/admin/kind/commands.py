@@ -135,10 +135,10 @@ def create_cluster(
 
 
 def _read_config(file: str) -> str:
-    from knarr.formats.text import decode_text, reason
+    from knarr.formats.text import decode_source, reason
 
     try:
-        return decode_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+        return decode_source(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
     except (OSError, ValueError) as err:
         raise CtlError(f"error reading file {file}: {reason(err)}") from err
 

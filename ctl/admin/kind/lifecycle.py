@@ -39,7 +39,7 @@ from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
 from knarr.ctl.local.state.resolution import free_network, needed_addresses, node_address
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
-from knarr.formats.text import decode_text, reason
+from knarr.formats.text import decode_source, reason
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.storage.files import replace_file
@@ -149,7 +149,7 @@ def _inspect_host(layout: Layout, docker_socket: str) -> Host:
 
 def _read_yaml(path: Path) -> dict[str, Any]:
     try:
-        documents = yaml_documents(decode_text(path.read_bytes()), warn=lambda text: None)
+        documents = yaml_documents(decode_source(path.read_bytes()), warn=lambda text: None)
     except (OSError, DecodeError) as err:
         raise ValueError(reason(err)) from err
     if not documents or not isinstance(documents[0], dict):

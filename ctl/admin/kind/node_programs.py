@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 import sys
-import tomllib
 from argparse import ArgumentParser
 from collections.abc import Sequence
 from pathlib import PurePosixPath
@@ -115,7 +114,7 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
     No restart is needed, because the runtime rereads them on each pull. The registry settings affect all nodes.
     """
     from knarr.ctl.admin.kind.containerd_patches import Registries
-    from knarr.formats.text import decode_text
+    from knarr.formats.toml import load_toml
 
     layout = cluster.layout
     files = own_files(layout, cluster.settings, node)
@@ -128,7 +127,7 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
     if not config.is_file():
         return
     try:
-        tables = tomllib.loads(decode_text(layout.registries.read_bytes()))
+        tables = load_toml(layout.registries.read_bytes())
     except ValueError as err:
         raise CtlError(f"{layout.registries} is not valid: {err}") from err
     registries = Registries(lambda path: str(files.locate(f"/{path}").host_path), tables)

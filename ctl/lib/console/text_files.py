@@ -7,7 +7,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source
 from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
 
 SUFFIXES = (".yaml", ".yml", ".json")
@@ -63,9 +63,9 @@ def limit_total(entries: Iterable[tuple[str, bytes]]) -> Iterator[tuple[str, byt
 
 
 def text_of(name: str, data: bytes) -> str:
-    """Decode a file's content as text. Raises CtlError, with the file's ``name`` and the line number, if that fails."""
+    """Decode a file's content with ``decode_source``. Raises CtlError, with the file's ``name``, if that fails."""
     try:
-        return decode_text(data)
+        return decode_source(data)
     except UnicodeDecodeError as err:
         raise CtlError(f"{name}: {err}") from err
 

@@ -4,7 +4,6 @@ With ``ctl up --mirror docker.io``, the local registry fetches missing images fr
 the local registry first for images of that name.
 """
 
-import tomllib
 from functools import reduce
 from urllib.parse import urlsplit
 
@@ -82,10 +81,10 @@ def _table(name: str, url: str) -> str:
 
 def _mirrors(layout: Layout, name: str) -> list[str]:
     # Imported here, because a program that only starts clusters may have another package named knarr.
-    from knarr.formats.text import decode_text
+    from knarr.formats.toml import load_toml
 
     try:
-        body = tomllib.loads(decode_text(read_file(layout.registries)))
+        body = load_toml(read_file(layout.registries))
         # TOML reads a host name without quotes as nested tables.
         table = body.get(name) or reduce(lambda inner, part: inner.get(part, {}), name.split("."), body)
         mirrors = table.get("mirrors", [])

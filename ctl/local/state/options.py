@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from knarr.formats.text import decode_text
+from knarr.formats.text import decode_source, to_unicode
 from knarr.formats.units import duration_s, parse_size
 from knarr.storage.user_files import read_repeatably
 
@@ -139,7 +139,7 @@ def policy_text(file: str) -> str:
     from knarr.control.api.security.auditpolicy import parse_rules
 
     try:
-        if text := file and decode_text(read_repeatably(file)):
+        if text := file and decode_source(read_repeatably(file)):
             parse_rules(text)
         elif file:
             raise ValueError("it is empty")
@@ -147,4 +147,4 @@ def policy_text(file: str) -> str:
         raise ValueError(f"cannot read {file}: {err.strerror}") from err
     except ValueError as err:
         raise ValueError(f"{file} is not a valid audit policy: {err}") from err
-    return text
+    return to_unicode(text)

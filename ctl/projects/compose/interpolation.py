@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Self
 
 from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX
+from knarr.formats.text import NOT_UTF8, has_invalid_bytes
 
 Warn = Callable[[str], None]
 
@@ -141,11 +142,14 @@ def _skip(text: str, at: int) -> int:
 
 def _unquote(value: re.Match[str], variables: Mapping[str, str], warn: Warn) -> str:
     single, double, bare = value.groups()
+    bare = bare and bare.partition(" #")[0].rstrip()
+    if has_invalid_bytes(single or double or bare or ""):
+        raise ValueError(f"the value is {NOT_UTF8}")
     if single is not None:
         return single.replace("\\'", "'")
     if double is not None:
         return interpolate(re.sub(r"\\(0[0-3][0-7]{2}|.)", _unescape, double), variables, warn)
-    return interpolate(bare.partition(" #")[0].rstrip(), variables, warn)
+    return interpolate(bare, variables, warn)
 
 
 def _unescape(escape: re.Match[str]) -> str:

@@ -19,6 +19,7 @@ from knarr.ctl.projects.compose.portability import portability_warnings
 from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
 from knarr.ctl.projects.compose.schema import FILE, Data, Expander, Item, SpelledPath
 from knarr.formats import yaml_reader
+from knarr.formats.text import NOT_UTF8, has_invalid_bytes, to_unicode
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))
@@ -291,6 +292,8 @@ class _Reader:
             if is_raw:
                 values = dict(re.findall(r"^[ \t]*([^#=\s][^=\n]*)=(.*)", text, re.MULTILINE))
                 values |= {name: variables[name] for name in map(str.strip, text.splitlines()) if name in variables}
+                if invalid := [name for name, value in values.items() if has_invalid_bytes(name + value)]:
+                    raise ValueError(f"{to_unicode(invalid[0])} is {NOT_UTF8}")
             else:
                 values = parse_env_file(text, variables, self.warn)
             self.budget.charge(text, values)

@@ -86,7 +86,7 @@ def save_on_failure(text: str) -> Iterator[None]:
         yield
     except errors.ApiError, CtlError:
         with tempfile.NamedTemporaryFile(
-            "w", encoding="utf-8", prefix="ctl-edit-", suffix=".yaml", delete=False
+            "w", encoding="utf-8", errors="surrogateescape", prefix="ctl-edit-", suffix=".yaml", delete=False
         ) as file:
             file.write(text)
         cli.echo(f'A copy of your changes has been stored to "{file.name}"', err=True)
@@ -97,7 +97,7 @@ def _open_editor(text: str) -> str:
     editor = os.environ.get("KUBE_EDITOR") or os.environ.get("EDITOR") or "vi"
     with tempfile.TemporaryDirectory(prefix="ctl-edit-") as directory:
         path = Path(directory, "object.yaml")
-        path.write_text(text, encoding="utf-8")
+        path.write_text(text, encoding="utf-8", errors="surrogateescape")
         try:
             code = subprocess.call([*shlex.split(editor), str(path)])
         except OSError as err:

@@ -10,12 +10,15 @@ from typing import Any, NamedTuple
 import yaml
 
 from knarr.formats.limits import ALIASED_BYTES_MAX, ALIASED_NODES_MAX, DEPTH_MAX, TOO_DEEP
+from knarr.formats.text import NOT_UTF8
 from knarr.formats.yaml_reader import scalars
 from knarr.formats.yaml_reader.errors import LimitError, Warn, YamlError, check_invisible, syntax_error
 from knarr.formats.yaml_reader.nodes import FLOW, Dialect, Member, Node
 
 _Parser: Any = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _MERGE = "<<"
+_INVALID = "\U0010ffff"
+"""The noncharacter that libyaml receives in place of a byte that is not UTF-8, which it would refuse in a comment."""
 
 
 def compose(
@@ -27,10 +30,20 @@ def compose(
     """
     if "\ufeff" in text:  # files that are joined keep their byte order marks
         text = re.sub("(?m)^(---.*\n)\ufeff", r"\1", text)
+    text, invalid_count = (text, 0) if text.isascii() else re.subn("[\udc80-\udcff]", _INVALID, text)
+    events = yaml.parse(text, _Parser)
     try:
-        yield from _Composer(dialect, warn, duplicates).documents(yaml.parse(text, _Parser))
+        yield from _Composer(dialect, warn, duplicates).documents(
+            map(_require_utf8, events) if invalid_count else events
+        )
     except yaml.YAMLError as err:
         raise syntax_error(err, text) from None  # the library's text may quote a line with a secret
+
+
+def _require_utf8(event: Any) -> Any:
+    if isinstance(event, yaml.ScalarEvent) and _INVALID in event.value:
+        raise YamlError(f"the value that begins in line {event.start_mark.line + 1} is {NOT_UTF8}")
+    return event
 
 
 class _Anchored(NamedTuple):

@@ -12,13 +12,17 @@ import pytest
 from knarr.control.api.codec import DecodeError, from_yaml_documents, yaml_documents
 from knarr.control.client.config import ConfigError, read_target
 from knarr.cri_runtime.build import parser
-from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.cri_runtime.build.context.ignore import Ignore
+from knarr.cri_runtime.build.errors import BuildError, DockerfileError
 from knarr.ctl.client.images.credentials import read_config
 from knarr.ctl.client.objects.manifests import read_objects
 from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.verbs.create.configuration import entries
 from knarr.ctl.verbs.modify.patch import parse_patch
+from knarr.formats.text import decode_source
+from knarr.formats.toml import load_toml
 
 MANIFEST = """# Grüße 🚀
 apiVersion: v1
@@ -34,6 +38,7 @@ FORMS = {
     "marked": MANIFEST.encode("utf-8-sig"),
     "utf-16": MANIFEST.encode("utf-16"),
     "utf-16, big-endian": f"\ufeff{MANIFEST}".encode("utf-16-be"),
+    "comment in a code page": "# Größe … €\n".encode("cp1252") + MANIFEST.encode().replace(b"v1", b"v1 # \xe4"),
     "windows": MANIFEST.replace("\n", "\r\n").encode(),
     "old mac": MANIFEST.replace("\n", "\r").encode(),
     "trailing blanks": MANIFEST.replace(":\n", ":  \t\n").encode(),
@@ -53,10 +58,36 @@ def test_concatenated_files_with_byte_order_marks_are_read(tmp_path: Path) -> No
     assert len(read_objects([str(tmp_path / "all.yaml")])) == 2
 
 
-def test_a_file_in_a_code_page_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_a_value_in_a_code_page_is_refused_with_its_line(tmp_path: Path) -> None:
     (tmp_path / "a.yml").write_bytes(MANIFEST.replace("🚀", "").encode("cp1252"))
-    with pytest.raises(CtlError, match=r"a\.yml: line 1 is not UTF-8 text: save the file as UTF-8"):
+    with pytest.raises(
+        CtlError, match=r"a\.yml:\s+the value that begins in line 7 is not UTF-8 text: save the file as UTF-8"
+    ):
         read_objects([str(tmp_path / "a.yml")])
+
+
+@pytest.mark.parametrize(
+    ("read", "text"),
+    [
+        (lambda data: yaml_documents(decode_source(data)), "a: 'b%s' # %s\n"),
+        (lambda data: yaml_documents(decode_source(data)), '{"a": "b%s"} # %s\n'),
+        (lambda data: yaml_documents(decode_source(data)), "a%s: | # %s\n  b\n"),
+        (lambda data: parse_env_file(decode_source(data), {}, print), "A=b%s # %s\n"),
+        (lambda data: parse_env_file(decode_source(data), {}, print), 'A="b #%s"\n# %s\n'),
+        (lambda data: list(env_lines(data)), "A=b #%s\n # %s\n"),
+        (lambda data: vars(Ignore.read(data))["_rules"], "a%s\n# %s\n"),
+        (load_toml, "a = 'b%s' # %s\n"),
+    ],
+)
+def test_a_letter_in_a_code_page_is_ignored_in_a_comment_and_refused_in_a_value(read: Any, text: str) -> None:
+    assert read((text % ("", "Größe")).encode("cp1252")) == read((text % ("", "")).encode())
+    with pytest.raises((ValueError, DecodeError, BuildError), match="not UTF-8 text: save the file as UTF-8"):
+        read((text % ("ö", "")).encode("cp1252"))
+
+
+def test_json_in_a_code_page_is_refused() -> None:
+    with pytest.raises(DecodeError, match="line 1 is not UTF-8"):
+        yaml_documents(decode_source(b'{"a": "\xf6"}'))
 
 
 @pytest.mark.parametrize("start", ["", "é"])
