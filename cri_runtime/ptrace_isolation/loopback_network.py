@@ -12,7 +12,7 @@ import fcntl
 import os
 import socket
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 
@@ -27,6 +27,7 @@ from knarr.linux.paths import Held
 from knarr.network.loopback import accounts, addresses
 from knarr.network.loopback.addresses import LOCALHOST
 from knarr.network.loopback.cluster import ANY_ADDRESS, Cluster, Port, gateway_on_host
+from knarr.network.loopback.connections import Connections
 from knarr.storage.files import replace_file
 
 _API_PORT = 6443
@@ -199,6 +200,8 @@ class PodNetwork(LoopbackNetwork):
                 addresses.write_link(str(self._table), str(self._shared))
             await super().setup()
             self._cluster.create(self._ranges)
+            with closing(Connections(str(self._table))) as connections:
+                connections.reserve_space()
             if not self._shared:
                 addresses.write_link(f"{self._table}/{addresses.HOST}", self._gateway)
             with suppress(FileExistsError):  # keep an existing password, because running containers use it
@@ -209,7 +212,9 @@ class PodNetwork(LoopbackNetwork):
     def _set_up_host(self, host: HostNetwork) -> None:
         """Give the node's hostNetwork pods the ports of the node's own address, as if they were all one pod."""
         host.netns.mkdir(parents=True, exist_ok=True)
-        in_use = addresses.read_site(host.netns) if (host.netns / addresses.SITE).exists() else 0
+        in_use = 0
+        with suppress(FileNotFoundError):
+            in_use = addresses.read_site(host.netns)
         self._host_site = addresses.reserve_site(host.netns, in_use)
         self._register(host.netns, self._address(host.address))
         self._cluster.add_node(host.address)

@@ -25,6 +25,7 @@ from knarr.network.loopback.addresses import (
     LOOPBACK,
     OWN,
     Endpoint,
+    is_taken,
 )
 from knarr.network.loopback.cluster import HOST_PREFIX, Cluster
 from knarr.network.loopback.connections import Connections
@@ -180,6 +181,7 @@ class Network(Router):
         self._sockets_max = _SOCKETS_MAX
         self._counter = int.from_bytes(os.urandom(3))
         self.connections = Connections(table)
+        self.connections.reserve_space()
 
     def socket_of(self, inode: int, find_open: Callable[[], Container[int]]) -> Socket:
         """Return what the tracer knows about the socket with this inode number. An unknown socket gets an empty entry.
@@ -208,7 +210,7 @@ class Network(Router):
         """Return an ephemeral port number that no server of the container uses."""
         for _ in EPHEMERAL:
             port = self.ephemeral_port()
-            if not any(_is_taken(addresses.endpoint(self.site, port, scope), kind) for scope in (ANY, LOOPBACK, IPV6)):
+            if not any(is_taken(addresses.endpoint(self.site, port, scope), kind) for scope in (ANY, LOOPBACK, IPV6)):
                 return port
         raise OSError(errno.EADDRINUSE, "no free port")
 
@@ -225,7 +227,7 @@ class Network(Router):
         if not addresses.is_other_loopback(ip) and all(ip != own.ip for own in addresses.read_addresses(self.netns)):
             return []
         bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
-        if not bound and _is_taken(addresses.endpoint(self.site, port), kind):
+        if not bound and is_taken(addresses.endpoint(self.site, port), kind):
             return []  # the port has a server on all addresses, which must stay reachable
         return bound if ip in bound else [*bound[: len(OWN) - 1], ip]
 
@@ -242,7 +244,7 @@ class Network(Router):
             if scope in OWN:
                 addresses.write_link(addresses.bindings_link(self.netns, port, kind), " ".join(bound))
             for version in _localhost_versions(ip, scope):
-                is_default = kind == socket.SOCK_DGRAM and (version, scope) == (4, ANY)
+                is_default = (version, scope) == (4, ANY)
                 addresses.write_link(
                     addresses.scope_link(self.netns, version, port, kind), "" if is_default else str(scope)
                 )
@@ -259,7 +261,7 @@ class Network(Router):
         others = {int(addresses.read_link(link) or (IPV6 if scope == IPV6 else ANY)) for link in links}
         specific = set(OWN[: len(addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split())])
         for other in (others | specific if ip in WILDCARDS and scope == ANY else others - specific) - {scope}:
-            require(not _is_taken(addresses.endpoint(self.site, port, other), kind), errno.EADDRINUSE)
+            require(not is_taken(addresses.endpoint(self.site, port, other), kind), errno.EADDRINUSE)
 
     # --- clients
 
@@ -274,7 +276,11 @@ class Network(Router):
     def claim(self, known: Socket, peer: str = "0.0.0.0") -> None:
         """Register a UDP socket in a shared file, so that pods on other networks do not send to it."""
         peer = _PEER_6 if peer == LOCALHOST_6 else "0.0.0.0" if ":" in peer else peer
-        self.connections.claim(known.inode, known.real_port, self.site, peer)
+        try:
+            self.connections.claim(known.inode, known.real_port, self.site, peer)
+        except OSError:  # even reserved space can be lacking on a file system that copies on write, such as ZFS
+            if self._policies.exist():  # the proxy would take the pod for the host, to which no policy applies
+                raise
 
     def find_client(self, on_host: Endpoint, port: int) -> Endpoint | None:
         """Return the real address for a pod's UDP ``port``, if the host has chosen that port for one of its clients.
@@ -282,7 +288,7 @@ class Network(Router):
         ``on_host`` is the address that a server on that port would have.
         """
         site, _, is_open = self.connections.claim_of_port(port)
-        is_client = is_open and site == on_host[1] and not _is_taken(on_host, socket.SOCK_DGRAM)
+        is_client = is_open and site == on_host[1] and not is_taken(on_host, socket.SOCK_DGRAM)
         return (LOCALHOST, port) if is_client else None
 
     def _find_claim(self, destination: Endpoint, known: Socket) -> tuple[int, str]:
@@ -304,7 +310,7 @@ class Network(Router):
         if addresses.scope_of(on_host) in (0, ALIAS) or _is_resolver(*on_host):
             return False
         # gVisor gives an unbound client its server's IP address, so check that the port is reserved for a pod.
-        return not compat.IS_GVISOR or _is_taken((LOCALHOST, on_host[1]), socket.SOCK_STREAM)
+        return not compat.IS_GVISOR or is_taken((LOCALHOST, on_host[1]), socket.SOCK_STREAM)
 
     # --- the networks that connections use
 
@@ -415,21 +421,7 @@ def _is_resolver(ip: str, port: int) -> bool:
 
 
 def _is_on_host(ip: str) -> bool:
-    return _bind_error((ip, 0), socket.SOCK_DGRAM) != errno.EADDRNOTAVAIL
-
-
-def _is_taken(on_host: Endpoint, kind: int) -> bool:
-    return _bind_error(on_host, kind) == errno.EADDRINUSE
-
-
-def _bind_error(address: Endpoint, kind: int) -> int | None:
-    try:
-        with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
-            probe.bind(address)
-    except OSError as err:
-        return err.errno
-    return None
+    return addresses.bind_error((ip, 0), socket.SOCK_DGRAM) != errno.EADDRNOTAVAIL
 
 
 def _localhost_versions(ip: str, scope: int) -> list[int]:

@@ -2,11 +2,12 @@
 
 The kernel tells a server the pid of its peer, but always reports the user as root. The server's emulator may not know
 that pid, because the peer may be in another pod, or may already have exited. All emulators on a node therefore share a
-file, to which they write a process's user whenever that process connects or listens. The file is sparse.
+file, to which they write a process's user whenever that process connects or listens.
 
 The file holds two tables. Entries normally go into the first table, which is limited to 8 MiB because many pids share
 each slot. If a slot is occupied by another process that is still running, the new entry goes into the second table,
-which has a slot for every pid.
+which has a slot for every pid. The second table is sparse, but the first is allocated in advance, so that sockets keep
+working while the disk is full.
 """
 
 import os
@@ -46,6 +47,8 @@ class Peers:
 
     def __init__(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        with suppress(OSError):
+            os.posix_fallocate(self._fd, 0, _SLOTS * 2 * _ENTRY.size)
         self._node_namespace = _pid_namespace("self")
 
     def publish(self, process: Identity, role: int, who: Credentials) -> None:

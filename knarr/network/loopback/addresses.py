@@ -49,6 +49,8 @@ The second byte of the client's source address on the host is a multiple of four
 """
 EPHEMERAL = range(32768, 61000)
 SITE, ADDRESSES = "site", "addresses"
+_HOLDER = "holder"
+"""A link in a pod's ``netns`` directory with the name of an abstract Unix socket, which is open while the site is."""
 HAS_DNS = "dns"
 """The name of a file in a pod's ``netns`` directory, which exists if the pod uses Docker's embedded DNS server.
 
@@ -94,25 +96,29 @@ def host_source() -> Endpoint:
     return f"127.0.255.{os.urandom(1)[0] % 254 + 1}", 0
 
 
-def reserve_site(netns: str | os.PathLike[str], port: int = 0) -> tuple[socket.socket, socket.socket]:
+def reserve_site(netns: str | os.PathLike[str], preferred: int = 0) -> tuple[socket.socket, ...]:
     """Reserve a pod's port on the host (its *site*), by binding a TCP and a UDP socket to it on 127.0.0.1.
 
-    The number is ``port``, or any free one if ``port`` is 0. It is stored in the pod's directory. Raises OSError.
+    The number is ``preferred`` if that is free. It is stored in the pod's directory, but not durably, because no
+    reservation survives a reboot. The caller must keep the returned sockets open. Raises OSError.
     """
-    for _ in range(_SITE_TRIES):
+    for attempt in range(_SITE_TRIES):
         with ExitStack() as stack:
+            stack.callback((holder := socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)).close)
+            holder.bind("\0" + (name := f"knarr-site-{os.urandom(8).hex()}"))
+            write_link(f"{netns}/{_HOLDER}", name)
             stack.callback((stream := socket.socket()).close)
             stack.callback((datagrams := socket.socket(type=socket.SOCK_DGRAM)).close)
             try:
-                stream.bind((LOCALHOST, port or _unused_port()))
+                stream.bind((LOCALHOST, preferred if preferred and not attempt else _unused_port()))
                 datagrams.bind(stream.getsockname())
             except OSError:
                 continue
-            if not port:
+            if stream.getsockname()[1] != preferred:
                 with open(f"{netns}/{SITE}", "wb") as file:
                     file.write(b"%d" % stream.getsockname()[1])
             stack.pop_all()
-            return stream, datagrams
+            return stream, datagrams, holder
     raise OSError(errno.EADDRINUSE, "the host has no free port on 127.0.0.1")
 
 
@@ -125,7 +131,41 @@ def _unused_port() -> int:
 def read_site(netns: str | os.PathLike[str]) -> int:
     """Return the port number that is reserved for a pod on the host (the pod's *site*). Raises OSError."""
     with open(f"{netns}/{SITE}", "rb") as file:
-        return int(file.read())
+        if not (digits := file.read()).isdigit():  # a power failure has left the file without its content
+            raise FileNotFoundError(errno.ENOENT, "the pod has no reserved port", file.name)
+    return int(digits)
+
+
+def has_lost_site(netns: str | os.PathLike[str], site: int) -> bool:
+    """Return whether a pod has died, and its port may belong to another pod or program by now.
+
+    The address table cannot tell, because the runtime that removes a pod's entries may be slow, stopped or dead.
+    """
+    if not (name := read_link(f"{netns}/{_HOLDER}")):  # the pod has been removed, or was started by knarr 0.10
+        return not os.path.exists(f"{netns}/{SITE}")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        if probe.connect_ex(f"\0{name}") == 0:
+            return False
+    # The site of a node is free while its runtime restarts, and the node's pods must stay reachable meanwhile.
+    return any(is_taken((LOCALHOST, site), kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM))
+
+
+def is_taken(on_host: Endpoint, kind: int) -> bool:
+    """Return whether a socket of the type ``kind`` occupies an address of the host."""
+    return bind_error(on_host, kind) == errno.EADDRINUSE
+
+
+def bind_error(address: Endpoint, kind: int, options: tuple[int, ...] | None = None) -> int | None:
+    """Return the errno with which a socket would fail to bind, if it had these options, or those of a usual server."""
+    usual = (socket.SO_REUSEADDR,) if kind == socket.SOCK_STREAM else ()
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind) as probe:
+            for option in usual if options is None else options:
+                probe.setsockopt(socket.SOL_SOCKET, option, 1)
+            probe.bind(address)
+    except OSError as err:
+        return err.errno
+    return None
 
 
 class Address:
@@ -180,8 +220,8 @@ def bindings_link(netns: str | os.PathLike[str], port: int, kind: int) -> str:
 
 
 def find_server(table: str, ip: str, port: int, kind: int) -> Endpoint | None:
-    """Return the address on the host for a port on a pod's IP address, or None if no pod has that IP address."""
-    if not (site := site_of(table, ip)):
+    """Return the address on the host for a port on a pod's IP address, or None if no running pod has that address."""
+    if not (site := site_of(table, ip)) or has_lost_site(f"{table}/{ip}@netns", site):
         return None
     bound = read_link(bindings_link(f"{table}/{ip}@netns", port, kind)).split() or [ip]
     return endpoint(site, port, OWN[bound.index(ip)] if ip in bound else NOWHERE)
@@ -233,6 +273,9 @@ def read_link(path: str) -> str:
 
 def write_link(path: str, target: str) -> None:
     """Replace a symbolic link atomically, or remove it if ``target`` is empty. Raises OSError."""
+    with suppress(OSError):
+        if os.readlink(path) == target:  # do not fail needlessly on a full disk
+            return
     staged = f"{path}.{os.getpid()}"
     with suppress(FileNotFoundError):
         os.unlink(staged if target else path)

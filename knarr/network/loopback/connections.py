@@ -8,6 +8,7 @@ import socket
 import struct
 import time
 import zlib
+from contextlib import suppress
 
 from knarr.network.loopback import accounts
 from knarr.network.loopback.addresses import LOCALHOST, Endpoint
@@ -37,10 +38,20 @@ class Connections:
         os.close(self._connections)
         os.close(self._senders)
 
+    def reserve_space(self) -> None:
+        """Allocate the blocks of the files if possible, so that clients can still register once the disk is full."""
+        with suppress(OSError):
+            os.posix_fallocate(self._senders, 0, 2 * _SLOTS * _SENDER.size)
+            os.posix_fallocate(self._connections, 0, 2 * _SLOTS * _CONNECTION.size)
+
     def vouch(self, source: Endpoint, destination: Endpoint) -> None:
         """Register a TCP connection that is about to be made, so that the server's side admits it."""
         entry = _CONNECTION.pack(*_pair(source, destination), int(time.monotonic()))
         for slot in _slots_of(source, destination):
+            self._write_connection(slot, entry)
+
+    def _write_connection(self, slot: int, entry: bytes) -> None:
+        with suppress(OSError):  # if the disk is full, a client is still admitted for as long as its socket is open
             os.pwrite(self._connections, entry, slot)
 
     def admits(self, client: Endpoint, server: Endpoint, listens_since: int | None = None) -> bool:
@@ -57,7 +68,7 @@ class Connections:
             is_waiting = listens_since is not None and started_s >= listens_since
             if tuple(known) == pair and (is_waiting or time.monotonic() - started_s < _CONNECTION_S):
                 # Erase the registration, because another user could later connect from the same source address.
-                os.pwrite(self._connections, bytes(_CONNECTION.size), slot)
+                self._write_connection(slot, bytes(_CONNECTION.size))
                 is_registered = True
         return is_registered or accounts.is_own_client(client, server)
 

@@ -77,7 +77,7 @@ class HostSockets(Addresses):
         server = self.cluster.locate(host, port, socket.SOCK_STREAM) if _is_ipv4(host) else None
         if (netns := _entered.get()) and (host == "localhost" or host.startswith("127.")):
             ip = LOCALHOST if host == "localhost" else host
-            server = addresses.find_local_server(netns, addresses.read_site(netns), ip, port, socket.SOCK_STREAM)
+            server = addresses.find_local_server(netns, _live_site(netns), ip, port, socket.SOCK_STREAM)
         if server and addresses.scope_of(server):
             _require_own(server, socket.SOCK_STREAM)
         return server or (host, port)
@@ -94,7 +94,7 @@ class HostSockets(Addresses):
         return server or (host, port)
 
     def _route_inside(self, sock: socket.socket, netns: Path, host: str, port: int) -> Endpoint:
-        site = addresses.read_site(netns)
+        site = _live_site(netns)
         server = addresses.find_local_server(netns, site, host, port, sock.type)
         origin = addresses.FROM_LOCALHOST_6 if ":" in host else addresses.FROM_LOCALHOST
         self._introduce(sock, server, lambda: addresses.pod_source(site, random.getrandbits(24), origin))
@@ -180,6 +180,12 @@ def notify_tracers(pods: list[Path]) -> list[socket.socket]:
                 notifications.append(sock)
                 on_error.pop_all()
     return notifications
+
+
+def _live_site(netns: Path) -> int:
+    if addresses.has_lost_site(netns, site := addresses.read_site(netns)):
+        raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
+    return site
 
 
 def _in_family(sock: socket.socket, address: Endpoint) -> Endpoint:
