@@ -15,6 +15,7 @@ from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
+from knarr.concurrency.readers import watch_again
 from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.linux.constants import IP_PKTINFO, IP_TRANSPARENT, SOL_IP
 from knarr.network.datagrams import make_room_for_bursts
@@ -33,7 +34,7 @@ RETRY_S = 0.01
 
 Endpoint = tuple[str, int]
 
-_connections = TaskSet()
+connections = TaskSet()
 """The TCP connections, which outlive their relays. The event loop's runner cancels and awaits them when it exits."""
 
 
@@ -62,6 +63,14 @@ class Hop(NamedTuple):
                 if not self.source.startswith("127."):  # the namespace does not have this address
                     sock.setsockopt(SOL_IP, IP_TRANSPARENT, 1)
                 sock.bind((self.source, 0))
+            on_error.pop_all()
+        return sock
+
+    async def connect(self) -> socket.socket:
+        """Return a TCP connection to the server. Raises OSError."""
+        with ExitStack() as on_error:
+            sock = on_error.enter_context(self.open(IPPROTO_TCP))
+            await asyncio.get_running_loop().sock_connect(sock, self.server)
             on_error.pop_all()
         return sock
 
@@ -200,18 +209,14 @@ class Relay:
             self._timer = self._loop.call_later(PAUSE_S, self._loop.add_reader, self._socket, self._accept)
             return
         connect = partial(self._connect, client[:2], near)
-        _connections.start(relay_connection(near, connect, self._resets), name="connection")
+        connections.start(relay_connection(near, connect, self._resets), name="connection")
 
     async def _connect(self, client: Endpoint, near: socket.socket) -> socket.socket:
         """Connect to the server on behalf of the client whose accepted socket is ``near``. Raises OSError."""
         hop = self._choose(client, near.getsockname()[:2])
         while True:
             try:
-                with ExitStack() as on_error:
-                    remote = on_error.enter_context(hop.open(IPPROTO_TCP))
-                    await self._loop.sock_connect(remote, hop.server)
-                    on_error.pop_all()
-                return remote
+                return await hop.connect()
             except ConnectionRefusedError:
                 if self._loop.time() >= self._startup_ends:
                     raise
@@ -238,14 +243,23 @@ class Relay:
             self._flows[client, hop] = remote, self._loop.time()
             self._expire(0)
             self._timer = self._timer or self._loop.call_later(IDLE_S, self._expire_idle)
-            remote.send(data)
+            try:
+                remote.send(data)
+            except OSError:  # the error may belong to an earlier datagram, and the event loop may have seen it too
+                watch_again(remote, self._forward_reply, remote, client, hop, info)
+                remote.send(data)
 
     def _forward_reply(self, remote: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
         """Forward a server's UDP reply to the client, using the address that the client contacted as the source."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
+        try:
+            data = remote.recv(BUFFER_BYTES)
+        except OSError:  # the server has not bound its port yet, or is restarting
+            watch_again(remote, self._forward_reply, remote, client, hop, info)
+            return
         with suppress(OSError):
             source = [(SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []
-            self._socket.sendmsg([remote.recv(BUFFER_BYTES)], source, 0, client)
+            self._socket.sendmsg([data], source, 0, client)
 
     def _expire_idle(self) -> None:
         self._expire(self._loop.time() - IDLE_S)

@@ -11,7 +11,6 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import cast
 
 from aiohttp import web
@@ -70,15 +69,7 @@ class BorrowedPort:
         return True
 
     async def _relay(self, client: socket.socket) -> None:
-        async def connect() -> socket.socket:
-            hop = Hop(Side(), self._endpoint, BYPASS_ADDRESS)
-            with ExitStack() as on_error:
-                server = on_error.enter_context(hop.open(socket.IPPROTO_TCP))
-                await asyncio.get_running_loop().sock_connect(server, hop.server)
-                on_error.pop_all()
-            return server
-
-        await relay_connection(client, connect)
+        await relay_connection(client, Hop(Side(), self._endpoint, BYPASS_ADDRESS).connect)
 
 
 class Dispatcher(asyncio.Protocol):

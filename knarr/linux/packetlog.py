@@ -3,7 +3,6 @@
 Source: Linux uapi header linux/netfilter/nfnetlink_log.h.
 """
 
-import errno
 import socket
 import struct
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ COMMAND, MODE, QUEUE_THRESHOLD = 1, 2, 5
 BIND, COPY_PACKET = 1, 2
 PAYLOAD = 9
 HEADERS_BYTES = 128
+SOL_NETLINK, NETLINK_NO_ENOBUFS = 270, 5
 
 
 class PacketLog:
@@ -38,6 +38,7 @@ class PacketLog:
         self._socket = socket.socket(AF_NETLINK, kind, NETLINK_NETFILTER)
         self._socket.bind((0, 0))
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, RESPONSE_TIMEOUT)
+        self._socket.setsockopt(SOL_NETLINK, NETLINK_NO_ENOBUFS, 1)  # uvloop would stop watching after that error
         mode = struct.pack("!IBx", HEADERS_BYTES, COPY_PACKET)
         try:
             for attribute in (
@@ -62,10 +63,6 @@ class PacketLog:
                 data = self._socket.recv(RECEIVE_BYTES)
             except BlockingIOError:
                 return
-            except OSError as err:
-                if err.errno == errno.ENOBUFS:
-                    continue
-                raise
             for _, message in split(data):
                 if message.kind == SUBSYSTEM | PACKET:
                     yield parse_attrs(message.payload[4:]).get(PAYLOAD, b"")

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.clock import until_tick
+from knarr.concurrency.readers import watch_again
 from knarr.linux import nft, procfs
 from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall import legacy, ruleset
@@ -269,7 +270,13 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
     changed.set()
     with _open_monitor_socket() as sock:
         loop = asyncio.get_running_loop()
-        loop.add_reader(sock.fileno(), lambda: changed.set() if _drain_notifications(sock, own) else None)
+
+        def read_notifications() -> None:
+            if _drain_notifications(sock, own):  # which is also true after ENOBUFS
+                changed.set()
+                watch_again(sock, read_notifications)
+
+        loop.add_reader(sock, read_notifications)
         checked_at = loop.time()
         try:
             while True:
@@ -286,7 +293,7 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
                 except OSError as err:
                     log.warning("cannot check the firewalls", extra={"cause": str(err)})
         finally:
-            loop.remove_reader(sock.fileno())
+            loop.remove_reader(sock)
 
 
 def _open_monitor_socket() -> socket.socket:

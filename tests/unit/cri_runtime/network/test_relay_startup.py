@@ -1,10 +1,12 @@
 """A relay whose server does not listen yet."""
 
 import asyncio
+import select
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
+import uvloop
 from support.waiting import until_async
 
 from knarr.cri_runtime.network.relay import Hop, Relay, Side
@@ -64,6 +66,32 @@ async def test_a_published_port_closes_an_early_connection_in_order(sent: bytes)
         client.setblocking(False)
         assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
         assert sent or client.getpeername() == relay.endpoint  # pika calls this, and it fails after a reset
+
+
+def test_an_early_udp_client_gets_answers_once_the_server_is_up() -> None:
+    async def talk(server: socket.socket, blocker: socket.socket, client: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        server.bind(("127.0.0.1", 0))
+        server.connect(blocker.getsockname())  # the kernel now refuses the datagrams of all other senders
+        side = CountingSide()
+        hop = Hop(side, server.getsockname())
+        with closing(Relay(Side(), socket.IPPROTO_UDP, ("127.0.0.1", 0), lambda *_: hop)) as relay:
+            client.sendto(b"early", relay.endpoint)
+            await until_async(lambda: side.attempts)
+            await asyncio.sleep(0.01)  # one turn of the loop, in which it sees the error
+            server.close()
+            with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as restarted:
+                restarted.bind(hop.server)
+                client.sendto(b"question", relay.endpoint)
+                await until_async(lambda: select.select([restarted], [], [], 0)[0])
+                restarted.sendto(b"answer", restarted.recvfrom(99)[1])
+                async with asyncio.timeout(10):
+                    assert await loop.sock_recv(client, 99) == b"answer"
+
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)) for _ in range(3)]
+        sockets[1].bind(("127.0.0.1", 0))
+        uvloop.run(talk(*sockets))
 
 
 async def test_a_half_closed_probe_can_tell_that_no_server_listens() -> None:
