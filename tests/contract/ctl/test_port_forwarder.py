@@ -4,6 +4,7 @@ import json
 import os
 import random
 import re
+import select
 import shutil
 import signal
 import socket
@@ -301,9 +302,24 @@ def test_a_large_transfer_arrives_intact_and_the_response_follows_a_half_close(p
     assert (client.recv(99), client.recv(99)) == (b"thanks", b"")
 
 
-def test_a_refused_outbound_connection_becomes_a_reset(plain: Network) -> None:
-    with pytest.raises(ConnectionResetError):
-        plain.connect(plain.cluster, TCP, FAR, 8006).recv(1)
+def test_an_outbound_connection_is_refused_until_the_server_listens_and_then_reaches_it_once(plain: Network) -> None:
+    with pytest.raises(ConnectionRefusedError):
+        plain.connect(plain.cluster, TCP, FAR, 8006)
+    server = plain.listen(plain.world, TCP, FAR, 8006)
+    talk(plain.connect(plain.cluster, TCP, FAR, 8006), server)
+    assert not select.select([server], [], [], 0)[0]
+
+
+def test_an_outbound_connection_fails_as_it_does_for_the_host(plain: Network) -> None:
+    plain.machine.call(subprocess.check_call, ["ip", "route", "add", "unreachable", "203.0.113.77"])
+    with pytest.raises(OSError, match="No route to host"):
+        plain.connect_now(plain.cluster, TCP, "203.0.113.77", 80)
+    server = plain.listen(plain.world, TCP, FAR, 8016)
+    server.listen(0)
+    plain.connect(plain.world, TCP, FAR, 8016)  # the backlog is now full, so the kernel drops further SYNs
+    with plain.cluster.open(TCP) as client, pytest.raises(TimeoutError):
+        client.settimeout(0.5)
+        client.connect((FAR, 8016))
 
 
 def test_only_one_forwarder_runs_and_a_new_one_replaces_one_that_was_killed(plain: Network) -> None:

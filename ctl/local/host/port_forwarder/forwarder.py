@@ -21,7 +21,8 @@ from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.cri_runtime.network import host_routes
-from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
+from knarr.cri_runtime.network.gated_relay import GatedRelay
+from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay, RouteFunc
 from knarr.ctl.local.host.port_forwarder import gateway, sockets
 from knarr.ctl.local.host.port_forwarder.borrowed_ports import BORROWED, REQUESTED, MirrorRedirects, Signals
 from knarr.ctl.local.host.port_forwarder.clients import LocalClients
@@ -31,6 +32,7 @@ from knarr.ctl.local.state.addresses import interfaces, source_for
 from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.handshakes import HandshakeGate
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 from knarr.network.forwarded_ports import (
@@ -123,11 +125,24 @@ class Relays:
         for port in desired:
             try:
                 if port not in self._open:
-                    self._open[port] = Relay(
-                        self._side, port.protocol, port[1:], partial(self._choose, port), STARTUP_S, self._resets
-                    )
+                    self._open[port] = self._listen(port, partial(self._choose, port))
             except OSError as err:
                 self.refused[port] = err.strerror or str(err)
+
+    def _listen(self, port: Port, choose: RouteFunc) -> Relay:
+        return Relay(self._side, port.protocol, port[1:], choose, STARTUP_S, self._resets)
+
+
+class OutgoingRelays(Relays):
+    """The gateway's relays to other hosts. They accept a TCP connection only if the server does."""
+
+    def _listen(self, port: Port, choose: RouteFunc) -> Relay:
+        if port.protocol == IPPROTO_TCP:
+            try:
+                return GatedRelay(self._side, port[1:], choose, self._side.call(HandshakeGate))
+            except OSError as err:  # a security module may forbid raw sockets
+                log.warning("closed ports of other hosts will look open", extra={"cause": str(err)})
+        return super()._listen(port, choose)
 
 
 class Forwarder:
@@ -147,7 +162,7 @@ class Forwarder:
         # waiting client retries after a normal close, but gives up after a reset.
         self._inward = Relays(self._host, self._route_to_cluster, resets=False)
         self._outward = Relays(self._cluster, self._route_to_host)
-        self._outgoing = Relays(self._gateway, self._route_to_internet)
+        self._outgoing = OutgoingRelays(self._gateway, self._route_to_internet)
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
         self._mirror_redirects = self._cluster.call(MirrorRedirects)
         self._borrowed_signals = Signals(BORROWED)
