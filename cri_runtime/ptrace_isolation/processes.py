@@ -2,6 +2,7 @@
 
 import errno
 import os
+import signal
 import stat
 from collections.abc import Mapping
 from contextlib import suppress
@@ -29,6 +30,8 @@ class TracedProcesses:
         self.ipc = ipc
         self.main_pid = 0
         """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
+        self.raised: set[int] = set()
+        """The signals that the first process has sent to itself by its real ID, and has not received yet."""
         self._reported: set[str] = set()
         """The unsupported calls that have already been reported in the container's log."""
 
@@ -40,6 +43,10 @@ class TracedProcesses:
 
     def is_init(self, thread: Thread) -> bool:
         return thread.identity.pid == self.main_pid
+
+    def note_raised(self, thread: Thread, number: int) -> None:
+        if self.is_init(thread) and number < signal.NSIG:
+            self.raised.add(number)
 
     def may_forward(self, target: int, receivers: list[Thread]) -> bool:
         # The container has its own sessions, so none of its process groups includes a process of the host.

@@ -67,6 +67,10 @@ class ContainerTracer(InjectingTracer):
     def _on_signal(self, thread: Thread, number: int) -> int:
         # The kernel drops a signal for process 1 of a PID namespace if that process has no handler for the signal.
         is_protected = number not in _UNCATCHABLE and thread.program and self._processes.is_init(thread)
+        # But the process can see that its ID is not 1, so it may rely on being killed by a signal that it raises.
+        if is_protected and number in self._processes.raised and ptrace.sender(thread.tid) == self._processes.main_pid:
+            self._processes.raised.remove(number)
+            is_protected = False
         is_dropped = is_protected and not signals.may_catch(procfs.status(thread.tid), number)
         return self._signals.deliver(thread, 0 if is_dropped else number)
 

@@ -125,6 +125,9 @@ class Processes[T](Protocol):
     def is_init(self, thread: T) -> bool:
         """Return whether a thread belongs to the container's process 1."""
 
+    def note_raised(self, thread: T, number: int) -> None:
+        """Note that a process is sending the signal ``number`` to itself, by an ID other than 1."""
+
     def may_forward(self, target: int, receivers: list[T]) -> bool:
         """Return whether the kernel would apply a call on the ID ``target`` to no thread other than ``receivers``."""
 

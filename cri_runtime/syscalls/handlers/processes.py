@@ -31,7 +31,8 @@ def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
     allowed = [other for other in receivers if _may_signal(thread, other, number)]
     # Process 1 is protected from these two signals only if the kernel sees that the sender is in its container.
     is_forced = number in (signal.SIGKILL, signal.SIGSTOP)
-    reached = [other for other in allowed if not (is_forced and processes.is_init(other))]
+    is_raised = _note_if_raised(thread, target, receivers, number)
+    reached = [other for other in allowed if is_raised or not (is_forced and processes.is_init(other))]
     if len(reached) == len(receivers) and processes.may_forward(target, receivers):
         return None
     require(receivers, errno.ESRCH)
@@ -61,6 +62,14 @@ def _receivers(thread: Thread, target: int) -> list[Thread]:
     return receivers
 
 
+def _note_if_raised(thread: Thread, target: int, receivers: list[Thread], number: int) -> bool:
+    """Note a signal that a process sends to itself by an ID other than 1, and return whether this is such a signal."""
+    is_raised = target > 1 and any(other.identity.pid == thread.identity.pid for other in receivers)
+    if is_raised:
+        thread.processes.note_raised(thread, number)
+    return is_raised
+
+
 def _may_signal(thread: Thread, other: Thread, number: int) -> bool:
     if permissions.may_signal(thread.credentials, other.credentials) or thread.identity.pid == other.identity.pid:
         return True
@@ -73,6 +82,7 @@ def signal_one(thread: Thread, target: int, number: int, *_: int) -> None:
         receivers = _receivers(thread, signed(target))
         require(thread.processes.may_forward(signed(target), receivers), errno.ESRCH)
         require(all(_may_signal(thread, other, number & INT) for other in receivers))
+        _note_if_raised(thread, signed(target), receivers, number & INT)
 
 
 def signal_pidfd(thread: Thread, pidfd: int, number: int, *_: int) -> None:
