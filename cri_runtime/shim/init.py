@@ -308,7 +308,7 @@ def _execute_reaper(reaper_fd: int, args: list[str]) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     os.set_inheritable(REPORT_FD, True)
-    os.execve(reaper_fd, ["init", "--", *args], {})
+    os.execve(reaper_fd, ["docker-init", "--", *args], {})
 
 
 def _execute(process: Process, step: Steps) -> None:

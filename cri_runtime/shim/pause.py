@@ -43,6 +43,7 @@ from knarr.linux.constants import (
     MS_RDONLY,
     MS_REC,
     PR_SET_DUMPABLE,
+    PR_SET_NAME,
     PR_SET_NO_NEW_PRIVS,
     PR_SET_SECCOMP,
     SECCOMP_MODE_STRICT,
@@ -53,6 +54,7 @@ CONTROL_MESSAGE = struct.pack("<QiiQ", socket.CMSG_LEN(4), socket.SOL_SOCKET, so
 """The control message of sendmsg(2): SCM_RIGHTS, with descriptor 5."""
 CALLS = [
     Call("prctl", PR_SET_DUMPABLE, 0, 0, 0, 0),
+    Call("prctl", PR_SET_NAME, b"pause"),  # the kernel has named this process after a descriptor
     Call("fsopen", b"proc", 0),  # opens descriptor 3
     Call("fsconfig", 3, FSCONFIG_SET_STRING, b"source", b"proc", 0),
     Call("fsconfig", 3, FSCONFIG_CMD_CREATE, 0, 0, 0),

@@ -7,9 +7,11 @@
         .equ    KILL, 129
         .equ    RT_SIGTIMEDWAIT, 137
         .equ    SETPGID, 154
+        .equ    PRCTL, 167
         .equ    GETPID, 172
         .equ    CLONE, 220
         .equ    WAIT4, 260
+        .equ    PR_SET_NAME, 15
         .equ    SIGCHLD, 17
         .equ    TIOCSPGRP, 0x5410
         .equ    WNOHANG, 1
@@ -18,6 +20,10 @@
         .equ    STATUS, 0
         .equ    SIGNALS, 8
 
+        mov     x0, PR_SET_NAME
+        ldr     x1, [sp, 8]                     // argv[0]
+        mov     x8, PRCTL
+        svc     0
         mov     x0, SIGCHLD                     // this machine has no fork
         mov     x1, 0
         mov     x2, 0

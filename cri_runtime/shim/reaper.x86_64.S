@@ -1,5 +1,6 @@
 # The init of a container that asked for one: reaper.py. ebx is the container's program.
 #
+#             prctl(PR_SET_NAME, argv[0]);         // the kernel has named this process after a descriptor
 #             program = fork();                    // in the child: goto child; on error: goto gone
 #             close(3);                            // the socket to the supervisor
 #     wait:   signal = sigtimedwait(all signals);
@@ -23,7 +24,9 @@
         .equ    KILL, 62
         .equ    SETPGID, 109
         .equ    RT_SIGTIMEDWAIT, 128
+        .equ    PRCTL, 157
         .equ    EXIT_GROUP, 231
+        .equ    PR_SET_NAME, 15
         .equ    SIGCHLD, 17
         .equ    TIOCSPGRP, 0x5410
         .equ    WNOHANG, 1
@@ -32,6 +35,10 @@
         .equ    STATUS, 0
         .equ    SIGNALS, 8
 
+        mov     edi, PR_SET_NAME
+        mov     rsi, [rsp + 8]                  # argv[0]
+        mov     eax, PRCTL
+        syscall
         mov     eax, FORK
         syscall
         test    eax, eax
