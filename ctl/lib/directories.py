@@ -21,7 +21,7 @@ def make_user_directory(path: Path) -> None:
 
 def remove_tree(top: Path) -> None:
     """Remove a file or directory tree with rm(1), staying on one file system. Raises OSError on failure."""
-    # knarr.linux.directories.remove_tree is unsuitable here, because it renames directories and reports nothing.
+    # knarr.linux.directories.remove_tree is unsuitable here, because it renames directories and only logs failures.
     # The user must learn which path could not be removed, and find it under that name.
     argv = ["rm", "-rf", "--one-file-system", "--", str(top)]
     # It has a session of its own, because the caller may outlive its terminal.

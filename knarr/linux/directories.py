@@ -5,11 +5,13 @@ It avoids recursion, because containers can create trees of any depth.
 
 import fcntl
 import os
+import stat
 import struct
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+lazy import logging
 
 from knarr.linux.compat import open_directory
 from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
@@ -52,12 +54,15 @@ def _lacks_journal(path: Path) -> bool:
 
 
 def remove_tree(top: Path, dir_fd: int | None = None) -> None:
-    """Remove a directory tree, skipping mount points and anything that cannot be removed.
+    """Remove a directory tree, including read-only directories, and log a warning if a part of it remains.
 
-    Symlinks are not followed. Instead of recursing, this function moves each subdirectory up into ``top`` and empties
-    it there. So the stack, the number of open files and the path length do not grow with the tree's depth.
+    Mount points are skipped. It is not an error if there is no directory at ``top``. Symlinks are not followed.
+
+    Instead of recursing, this function moves each subdirectory up into ``top`` and empties it there. So the stack, the
+    number of open files and the path length do not grow with the tree's depth.
     """
-    with suppress(OSError):
+    try:
+        _unlock(top, dir_fd)
         fd = open_directory(top, dir_fd)
         try:
             while _remove_children(fd, _remove_files(fd)):
@@ -65,6 +70,18 @@ def remove_tree(top: Path, dir_fd: int | None = None) -> None:
             os.rmdir(top, dir_fd=dir_fd)
         finally:
             os.close(fd)
+    except FileNotFoundError, NotADirectoryError:
+        pass
+    except OSError as err:
+        logging.getLogger(__name__).warning("cannot remove all of %s: %s", top, err.strerror)
+
+
+def _unlock(name: Path | str, parent: int | None) -> None:
+    """Give the user all permissions on a directory, which are needed to move it and to empty it. Raises OSError."""
+    mode = os.lstat(name, dir_fd=parent).st_mode
+    if stat.S_ISDIR(mode) and ~mode & stat.S_IRWXU:
+        with suppress(PermissionError):  # the directory belongs to someone else
+            os.chmod(name, stat.S_IMODE(mode) | stat.S_IRWXU, dir_fd=parent)
 
 
 def _remove_files(directory: int) -> list[str]:
@@ -122,11 +139,12 @@ def _remove_child(top: int, name: str) -> bool:
     has_progressed = False
     with suppress(OSError):
         name = _move_into(top, name, top)  # this fails for a mount point, which protects its contents
+        _unlock(name, top)
         fd = open_directory(name, top)
         try:
             for subdirectory in _remove_files(fd):
                 with suppress(OSError):
-                    _move_into(top, subdirectory, fd)
+                    _move_up(top, subdirectory, fd)
                     has_progressed = True
             # The directory is still open, so the kernel frees its blocks only after it has unlocked ``top``.
             os.rmdir(name, dir_fd=top)
@@ -134,6 +152,16 @@ def _remove_child(top: int, name: str) -> bool:
         finally:
             os.close(fd)
     return has_progressed
+
+
+def _move_up(top: int, name: str, parent: int) -> None:
+    """Move a subdirectory of ``parent`` into ``top``, even if it is read-only. Raises OSError."""
+    try:
+        _move_into(top, name, parent)
+    except PermissionError:
+        name = _move_into(parent, name, parent)  # this fails for a mount point, whose mode must not be changed
+        _unlock(name, parent)
+        _move_into(top, name, parent)
 
 
 def _move_into(top: int, name: str, parent: int) -> str:

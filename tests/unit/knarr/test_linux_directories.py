@@ -159,3 +159,30 @@ def test_a_file_system_that_is_mounted_in_a_tree_is_not_removed(tmp_path: Path) 
     assert (source / "deep" / "file").read_text() == "x"
     remove_tree(top)
     assert not top.exists()
+
+
+def test_a_user_removes_directories_that_are_read_only_or_closed() -> None:
+    with TemporaryDirectory() as home:
+        top = Path(home, "top")
+        (top / "work/empty/closed/inner").mkdir(parents=True)
+        (top / "work/empty/closed/file").touch()
+        if os.geteuid() == 0:
+            subprocess.run(["chown", "-R", "54321", home], check=True)
+        for name, mode in (("work/empty/closed", 0), ("work/empty", 0o555), ("work", 0o100), (".", 0o500)):
+            (top / name).chmod(mode)
+        script = "from knarr.linux.directories import *; os.geteuid() or os.setuid(54321); remove_tree(Path('top'))"
+        subprocess.run([sys.executable, "-c", script], cwd=home, check=True)
+        assert not top.exists()
+
+
+def test_only_a_tree_that_remains_is_reported(tmp_path: Path, monkeypatch, caplog) -> None:
+    def refuse(*_: Any, **__: Any) -> None:
+        raise PermissionError(1, "Operation not permitted")
+
+    (tmp_path / "file").touch()
+    remove_tree(tmp_path / "missing")
+    remove_tree(tmp_path / "file/missing")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", refuse)
+        remove_tree(tmp_path)
+    assert caplog.messages == [f"cannot remove all of {tmp_path}: Directory not empty"]
