@@ -19,7 +19,7 @@ from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
 from knarr.cri_runtime.syscalls.handlers.status import IN_DONT_FOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.proc_files import open_text
-from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Steps
+from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Steps, require_free_descriptor
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.linux.constants import AT_FDCWD, MS_NOEXEC, O_PATH
 from knarr.linux.layer_formats import layer_format
@@ -56,7 +56,9 @@ class UnionFiles:
         is_regular = stat.S_ISREG(file.mode) and not flags & O_PATH
         if is_regular and flags & _WRITING:
             require(not programs.is_running(file), errno.ETXTBSY)
-            file = file.writable()
+            if is_emptied := bool(flags & os.O_TRUNC) and not file.node.in_upper:
+                require_free_descriptor(file.thread.tid)  # a call that fails must not empty the file
+            file = file.writable(is_emptied)
         self._paths.note_if_deep(file.node, file.st)
         if is_regular:
             if flags & _WRITING:

@@ -421,11 +421,11 @@ class LayerFile(File):
     def is_in_mount_of(self, other: LayerFile) -> bool:
         return self.node.mount is other.node.mount
 
-    def writable(self) -> LayerFile:
+    def writable(self, is_emptied: bool = False) -> LayerFile:
         require(self.kind != PROC or self.thread.relative(self.process_id()), errno.EROFS)  # a setting of the host
         if self.node.in_upper and not self.node.mount.is_readonly:
             return self
-        file = self._other(self._paths.union.writable(self.node))
+        file = self._other(self._paths.union.writable(self.node, is_emptied))
         file._record, file.mode = self._record, self.mode
         return file
 

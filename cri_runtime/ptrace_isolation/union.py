@@ -269,12 +269,15 @@ class Union:
 
     # --- changing
 
-    def writable(self, node: Node) -> Node:
-        """Copy a file to the writable layer if it is not there yet, and return the updated ``node``."""
-        require(not node.mount.is_readonly, errno.EROFS)
-        return self.copy_up(node)
+    def writable(self, node: Node, is_emptied: bool = False) -> Node:
+        """Copy a file to the writable layer if it is not there yet, and return the updated ``node``.
 
-    def copy_up(self, node: Node) -> Node:
+        Pass ``is_emptied`` if the caller is about to empty a regular file. Its data is then not copied.
+        """
+        require(not node.mount.is_readonly, errno.EROFS)
+        return self.copy_up(node, is_emptied)
+
+    def copy_up(self, node: Node, is_emptied: bool = False) -> Node:
         """Like :meth:`writable`, but also for a root file system that is read-only for the container."""
         if node.in_upper:
             return node
@@ -282,7 +285,7 @@ class Union:
         node.upper = inside(parent.upper) + node.path.rpartition(b"/")[2]
         if (st := _lstat(node.upper)) is None:
             with self.muted(parent.upper, os.path.dirname(parent.upper)):
-                _workspace_of(node).copy(node.lowers[0], node.upper, node.st)
+                _workspace_of(node).copy(node.lowers[0], node.upper, node.st, is_emptied)
                 os.utime(parent.upper, ns=(parent.st.st_atime_ns, parent.st.st_mtime_ns))
             st = os.lstat(node.upper)
             self.copies[node.lowers[0]] = st.st_ino

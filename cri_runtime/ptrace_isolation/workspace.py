@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from knarr.linux import owner_records
+from knarr.linux.holes import allocated_bytes, copy_data
 from knarr.linux.layer_formats import layer_format
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
@@ -59,10 +60,10 @@ class Workspace:
                 os.rename(aside, source)
         return None
 
-    def copy(self, source: bytes, target: bytes, st: os.stat_result) -> None:
+    def copy(self, source: bytes, target: bytes, st: os.stat_result, is_emptied: bool = False) -> None:
         """Copy a file to ``target``, which appears only when the copy is complete. Raises FileExistsError."""
         with self.scratch() as copy:
-            copy_file(source, copy, st)
+            copy_file(source, copy, st, is_emptied)
             if self.is_durable and stat.S_ISREG(st.st_mode):
                 with Held(os.open(copy, os.O_RDONLY)) as fd:
                     os.fsync(fd)
@@ -84,21 +85,25 @@ def discard(path: bytes) -> None:
         os.rmdir(path)
 
 
-def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
-    """Copy a file of any type with its attributes. For a directory, the copy is empty."""
+def copy_file(source: bytes, target: bytes, st: os.stat_result, is_emptied: bool = False) -> None:
+    """Copy a file of any type with its attributes. For a directory, the copy is empty.
+
+    If ``is_emptied`` is true, the copy of a regular file looks as if it had just been truncated to no data.
+    """
     if stat.S_ISLNK(st.st_mode):
         os.symlink(owner_records.read_link(source), target)
     elif stat.S_ISDIR(st.st_mode):
         os.mkdir(target, 0o700)
     else:
         os.mknod(target, stat.S_IFMT(st.st_mode) | 0o600)
-    if stat.S_ISREG(st.st_mode):
+    if stat.S_ISREG(st.st_mode) and not is_emptied:
         with Held(os.open(source, os.O_RDONLY | os.O_NOFOLLOW)) as old, Held(os.open(target, os.O_WRONLY)) as new:
-            while os.sendfile(new, old, None, 1 << 30):
-                pass
+            now = os.fstat(old)
+            copy_data(old, new, now.st_size, is_sparse=allocated_bytes(now) < now.st_size)
     if not stat.S_ISLNK(st.st_mode):
         for name in os.listxattr(source):
             if name.startswith("user.") and name != layer_format().opaque_xattr:
                 os.setxattr(target, name, os.getxattr(source, name))
         os.chmod(target, stat.S_IMODE(st.st_mode))
-    os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns), follow_symlinks=False)
+    modified_ns = os.lstat(target).st_mtime_ns if is_emptied else st.st_mtime_ns
+    os.utime(target, ns=(st.st_atime_ns, modified_ns), follow_symlinks=False)

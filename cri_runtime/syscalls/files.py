@@ -218,8 +218,11 @@ class File:
         """Return whether both files are in the same mount."""
         raise NotImplementedError
 
-    def writable(self) -> Self:
-        """Return a version of this file that may be modified, which may be a copy in the writable layer."""
+    def writable(self, is_emptied: bool = False) -> Self:
+        """Return a version of this file that may be modified, which may be a copy in the writable layer.
+
+        Pass ``is_emptied`` if the caller is about to empty the file, so that a copy needs no data.
+        """
         return self
 
     def drop_capabilities(self) -> None:

@@ -1,14 +1,13 @@
 """Reads and writes the content of regular files."""
 
-import errno
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from knarr.installation import portable
-from knarr.linux.constants import SEEK_DATA, SEEK_HOLE
+from knarr.linux.holes import copy_data
 from knarr.storage.files import write_all
-from knarr.trees.entry import CHUNK_BYTES, Entry
+from knarr.trees.entry import CHUNK_BYTES, Entry, SparseContent
 
 
 @dataclass(slots=True)
@@ -22,7 +21,10 @@ class FileContent:
     """Whether a file that becomes shorter is padded with zeros. Otherwise, reading it raises OSError."""
 
     def __iter__(self) -> Iterator[bytes]:
-        remaining = self.size
+        return self.read(self.size)
+
+    def read(self, remaining: int) -> Iterator[bytes]:
+        """Yield that many bytes from the file's current position."""
         while remaining:
             size = min(remaining, CHUNK_BYTES)
             chunk = os.read(self.fd, size)
@@ -43,33 +45,14 @@ def observed(
 
 def write_content(fd: int, entry: Entry) -> None:
     """Write the content of an entry to an empty file, and keep its holes. Raises OSError."""
-    if isinstance(entry.content, FileContent) and portable.LINUX:
-        if entry.is_sparse:
-            _copy_sparse(entry.content.fd, fd, entry.size)
-        else:
-            _copy_range(entry.content.fd, fd, 0, entry.size)
+    content = entry.content
+    if isinstance(content, FileContent) and portable.LINUX:
+        copy_data(content.fd, fd, entry.size, entry.is_sparse)
         return
-    for chunk in entry.content:
-        if entry.is_sparse and chunk == bytes(len(chunk)):
-            os.ftruncate(fd, os.lseek(fd, len(chunk), os.SEEK_CUR))
+    for piece in content.pieces if isinstance(content, SparseContent) else content:
+        if isinstance(piece, int):
+            os.ftruncate(fd, os.lseek(fd, piece, os.SEEK_CUR))
+        elif entry.is_sparse and piece == bytes(len(piece)):
+            os.ftruncate(fd, os.lseek(fd, len(piece), os.SEEK_CUR))
         else:
-            write_all(fd, chunk)
-
-
-def _copy_range(source: int, target: int, start: int, end: int) -> None:
-    while start < end and (count := os.sendfile(target, source, start, end - start)):
-        start += count
-
-
-def _copy_sparse(source: int, target: int, size: int) -> None:
-    """Copy only those ranges of a file that hold data."""
-    end = 0
-    try:
-        while (start := os.lseek(source, end, SEEK_DATA)) < size:
-            end = min(os.lseek(source, start, SEEK_HOLE), size)
-            os.lseek(target, start, os.SEEK_SET)
-            _copy_range(source, target, start, end)
-    except OSError as err:
-        if err.errno != errno.ENXIO:  # no more data follows
-            raise
-    os.ftruncate(target, size)
+            write_all(fd, piece)

@@ -2,7 +2,7 @@
 
 import stat
 import tarfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 CHUNK_BYTES = 1 << 18
@@ -24,6 +24,21 @@ Owner = tuple[int, int]
 
 class BadArchive(ValueError):
     """An archive cannot be read, or one of its entries is refused."""
+
+
+@dataclass(slots=True)
+class SparseContent:
+    """The content of a sparse file in an archive. Iterating over it yields the holes as zeros."""
+
+    pieces: Iterable[bytes | memoryview | int]
+    """The file's data, with the length of each hole in the hole's place."""
+
+    def __iter__(self) -> Iterator[bytes | memoryview]:
+        for piece in self.pieces:
+            if isinstance(piece, int):
+                yield from (bytes(min(piece - done, CHUNK_BYTES)) for done in range(0, piece, CHUNK_BYTES))
+            else:
+                yield piece
 
 
 @dataclass(slots=True)

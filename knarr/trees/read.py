@@ -10,6 +10,7 @@ from pathlib import Path
 from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
+from knarr.linux.holes import allocated_bytes
 from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.content import FileContent
@@ -20,7 +21,6 @@ from knarr.trees.walk import Enters, walk
 
 _TYPES = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: SYMLINK}
 _SPECIAL_TYPES = {bits: kind for kind, bits in SPECIAL_TYPES.items()}
-_BLOCK_BYTES = 512
 
 
 class Reader:
@@ -123,7 +123,7 @@ class Reader:
             entry.linkname = first
             return
         entry.size = st.st_size
-        entry.is_sparse = st.st_blocks * _BLOCK_BYTES < st.st_size
+        entry.is_sparse = allocated_bytes(st) < st.st_size
         entry.content = FileContent(entry.name, fd, st.st_size, self._is_live)
 
 

@@ -24,6 +24,7 @@ from knarr.trees.entry import (
     XATTR_PREFIX,
     BadArchive,
     Entry,
+    SparseContent,
 )
 from knarr.trees.validation import names_of, ns_of
 
@@ -159,7 +160,8 @@ def _complete(stream: ChunkReader, entry: Entry, block: bytes, extensions: dict[
         entry.content = _content(stream, entry.name, entry.size)
     else:
         entry.is_sparse = True
-        entry.content = _sparse_content(stream, entry.name, _extents(sparse_map, entry.size, end - stream.tell()))
+        extents = _extents(sparse_map, entry.size, end - stream.tell())
+        entry.content = SparseContent(_sparse_pieces(stream, entry.name, extents))
     return end
 
 
@@ -295,13 +297,12 @@ def _extents(sparse_map: list[int], size: int, stored_bytes: int) -> list[tuple[
     for offset, length in zip([*sparse_map[::2], size], [*sparse_map[1::2], 0], strict=True):
         extents.append((offset - position, length))
         position = offset + length
-    if min(map(min, extents)) < 0 or sum(sparse_map[1::2]) != stored_bytes:
+    if min(map(min, extents)) < 0 or sum(sparse_map[1::2]) != stored_bytes or size >= 1 << 63:
         raise ValueError("the map of a sparse file does not match its size")
     return extents
 
 
-def _sparse_content(stream: ChunkReader, name: str, extents: list[tuple[int, int]]) -> Iterator[bytes | memoryview]:
+def _sparse_pieces(stream: ChunkReader, name: str, extents: list[tuple[int, int]]) -> Iterator[memoryview | int]:
     for hole, length in extents:
-        for done in range(0, hole, CHUNK_BYTES):
-            yield bytes(min(hole - done, CHUNK_BYTES))
+        yield hole
         yield from _content(stream, name, length)

@@ -126,7 +126,7 @@ def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes:
 @pytest.mark.long
 @pytest.mark.parametrize("sh", ["root", "user"], indirect=True)
 def test_what_cannot_work_is_refused_before_anything_stops(sh: Shell) -> None:
-    sh("ctl up; ctl container volume create data; truncate -s 40M state/volumes/data/_data/sparse; ln -s state link")
+    sh("ctl up; ctl container volume create data; fallocate -l 40M state/volumes/data/_data/large; ln -s state link")
     sh("mkdir small inodes readonly alias; touch file; ln -s loop loop; mkdir other; touch other/notes")
     sh.as_root(
         "mount -t tmpfs -o size=20m a small; mount -t tmpfs -o nr_inodes=6 a inodes; mount -t tmpfs -o ro a readonly;"

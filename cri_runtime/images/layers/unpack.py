@@ -25,12 +25,14 @@ from knarr.linux import owner_records
 from knarr.linux.layer_formats import is_whiteout, layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.chunks import ChunkReader
-from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry
+from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry, SparseContent
 from knarr.trees.parallel import ParallelUnpacker
 from knarr.trees.read import Reader, path_at
 from knarr.trees.tar_reader import read_tar
 from knarr.trees.tree import Rel, Tree
 from knarr.trees.validation import check_owner
+
+_BLOCK_BYTES = 4096
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
 """The lower layers' directories (topmost first), or a function that waits for them and then returns them."""
@@ -108,24 +110,28 @@ def unpack(
 def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iterator[Entry]:
     """Yield the entries of a layer, and raise UnsafeLayer as soon as they exceed the limits."""
 
+    total_bytes = 0
+
     # Bytes are counted as they are read, not when a header announces them. Otherwise a large first file would exceed
     # the ratio, because hardly any compressed bytes have been read by then.
-    def checked(
-        stream: ChunkReader, name: str, content: Iterable[bytes | memoryview], size: int
-    ) -> Iterator[bytes | memoryview]:
-        for piece in content:
-            size += len(piece)
-            if size > max(limits.free_bytes, limits.ratio * max(stream.compressed_bytes, CHUNK_BYTES)):
+    def checked[T: bytes | memoryview | int](stream: ChunkReader, name: str, pieces: Iterable[T]) -> Iterator[T]:
+        nonlocal total_bytes
+        for piece in pieces:
+            # A hole takes no space, but the data after it takes at least one block.
+            total_bytes += _BLOCK_BYTES if isinstance(piece, int) else len(piece)
+            if total_bytes > max(limits.free_bytes, limits.ratio * max(stream.compressed_bytes, CHUNK_BYTES)):
                 raise UnsafeLayer(f'"{name}": the layer unpacks to over {limits.ratio} times its own size')
             yield piece
 
-    total_bytes = 0
     for count, entry in enumerate(read_tar(layer) if isinstance(layer, ChunkReader) else layer):
         if count == limits.entries:
             raise UnsafeLayer(f"the layer has more than {limits.entries} entries")
-        if total_bytes + entry.size > limits.free_bytes and isinstance(layer, ChunkReader):
-            entry.content = checked(layer, entry.name, entry.content, total_bytes)
-        total_bytes += entry.size
+        if isinstance(layer, ChunkReader) and isinstance(entry.content, SparseContent):
+            entry.content.pieces = checked(layer, entry.name, entry.content.pieces)
+        elif isinstance(layer, ChunkReader) and total_bytes + entry.size > limits.free_bytes:
+            entry.content = checked(layer, entry.name, entry.content)
+        else:
+            total_bytes += entry.size
         if entry.mtime_ns < 0:  # as in Docker
             entry.mtime_ns = 0
         yield entry

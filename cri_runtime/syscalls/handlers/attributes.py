@@ -78,7 +78,7 @@ def truncate(thread: Thread, path: int, length: int, *_: int) -> Result:
     require(stat.S_ISREG(file.mode), errno.EISDIR if stat.S_ISDIR(file.mode) else errno.EINVAL)
     with Changing(file):
         permissions.check_access(thread.credentials, file, WRITE)
-    file = file.writable()
+    file = file.writable(is_emptied=not length)
     file.drop_capabilities()
     return thread.files.forward(thread, "truncate", file, length)
 

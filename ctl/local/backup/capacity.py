@@ -13,6 +13,7 @@ from pathlib import Path
 
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.formats.units import human_size
+from knarr.linux.holes import allocated_bytes
 from knarr.trees.tree import Rel, Tree
 from knarr.trees.walk import walk
 
@@ -103,8 +104,9 @@ def file_sizes(top: Path) -> list[int]:
 
 
 def archive_size(top: Path) -> int:
-    """Estimate the size of a tar archive of ``top``, counting sparse files in full. Raises LocalClusterError."""
-    return sum(tarfile.BLOCKSIZE + _round_up(size, tarfile.BLOCKSIZE) for size in file_sizes(top))
+    """Estimate the size of a tar archive of ``top``, which leaves out holes. Raises LocalClusterError."""
+    sizes = (allocated_bytes(info) if stat.S_ISREG(info.st_mode) else 0 for info in _walk(top))
+    return sum(tarfile.BLOCKSIZE + _round_up(size, tarfile.BLOCKSIZE) for size in sizes)
 
 
 def _walk(top: Path) -> Iterator[os.stat_result]:

@@ -82,7 +82,7 @@ def _transfer(verb: str, files: Mapping[Path, Path]) -> list[str]:
 def _pack(directory: Path, file: Path) -> None:
     file.parent.mkdir(exist_ok=True)
     with file.open("wb") as target:
-        target.writelines(pack(Reader(_KEEP, is_live=True).read_tree(directory.resolve(), TOP)))
+        target.writelines(pack(Reader(_KEEP, is_live=True).read_tree(directory.resolve(), TOP), keeps_holes=True))
 
 
 def _unpack(directory: Path, file: Path) -> list[Owner]:

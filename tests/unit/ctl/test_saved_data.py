@@ -264,14 +264,34 @@ def test_what_does_not_fit_is_named(sizes: list[int], room: capacity.Room, reaso
     assert found.endswith(reason) and bool(found) == bool(reason)
 
 
-def test_the_estimate_of_an_archive_counts_holes_and_each_linked_file_once(tmp_path: Path) -> None:
+def test_the_estimate_of_an_archive_counts_no_holes_and_each_linked_file_once(tmp_path: Path) -> None:
     (volume := tmp_path / "volume/inner").mkdir(parents=True)
-    (volume / "sparse").touch()
-    os.truncate(volume / "sparse", 1 << 20)
+    (volume / "sparse").write_bytes(b"x" * (1 << 20))
+    os.truncate(volume / "sparse", 4 << 20)
     os.link(volume / "sparse", volume / "second")
     (volume / "outside").symlink_to("/usr")
     volume_archives._pack(volume.parent, tmp_path / "volume.tar")
     assert 0 <= (tmp_path / "volume.tar").stat().st_size - capacity.archive_size(volume.parent) < 4096
+
+
+@pytest.mark.parametrize("ranges_max", [100, 2])
+def test_a_backup_keeps_the_holes_of_a_volume(tmp_path: Path, monkeypatch, ranges_max: int) -> None:
+    monkeypatch.setattr("knarr.trees.pack._RANGES_MAX", ranges_max)
+    (volume := tmp_path / "volume").mkdir()
+    names = "disk", "only-a-hole-" + "é" * 60
+    with (volume / names[0]).open("wb") as file, (volume / names[1]).open("wb") as hole:
+        for offset in (0, 100_000, 4 << 20, (4 << 20) + 100_000, 8 << 20):
+            file.seek(offset)
+            file.write(b"data")
+        hole.truncate(2 << 20)
+    volume_archives._pack(volume, archive := tmp_path / "volume.tar")
+    volume_archives._unpack(tmp_path / "restored", archive)
+    (tmp_path / "by-tar").mkdir()
+    assert os.system(f"tar -C {tmp_path}/by-tar -xf {archive}") == 0
+    for copy in (top / name for top in (tmp_path / "restored", tmp_path / "by-tar/volume") for name in names):
+        assert copy.read_bytes() == (volume / copy.name).read_bytes()
+        assert copy.stat().st_blocks * 512 < 5 << 20
+    assert archive.stat().st_size < (100_000 if ranges_max > 2 else 5 << 20)
 
 
 def test_a_restore_names_the_anonymous_volumes(tmp_path: Path) -> None:

@@ -232,6 +232,23 @@ def test_sparse_and_long_names(tmp_path: Path, unpacked: Make) -> None:
     assert copy.stat().st_blocks * 512 < 1 << 20
 
 
+def test_holes_do_not_count_toward_the_limit_but_the_data_between_them_does(tmp_path: Path, unpacked: Make) -> None:
+    def packed(data: bytes) -> bytes:
+        with (tmp_path / "sparse").open("wb") as file:
+            file.seek(1 << 40)
+            file.write(data)
+        assert os.system(f"tar -C {tmp_path} -S -czf {tmp_path}/s.tgz sparse") == 0
+        return (tmp_path / "s.tgz").read_bytes()
+
+    limits = Limits(free_bytes=1 << 20, ratio=2)
+    root, _ = unpacked(packed(b"tail"), limits=limits)
+    with (root / "sparse").open("rb") as copy:
+        copy.seek((1 << 40) - 1)
+        assert copy.read() == b"\0tail"
+    with pytest.raises(UnsafeLayer, match="times its own size"):
+        unpacked(packed(b"x" * (3 << 20)), limits=limits)
+
+
 def test_a_later_entry_replaces_an_earlier_one(tar: Make, e: Make, unpacked: Make) -> None:
     root, _ = unpacked(
         tar(

@@ -156,3 +156,15 @@ def test_a_copy_is_on_disk_before_it_replaces_the_original(tmp_path, monkeypatch
     monkeypatch.setattr(os, "fsync", lambda fd: synced.append((os.fstat(fd).st_size, tree.at("file").in_upper)))
     tree.union.writable(tree.at("file"))
     assert synced == [(len("the image's file"), False)]
+
+
+def test_a_copy_keeps_holes_and_gets_no_data_if_it_is_about_to_be_emptied(tmp_path):
+    tree = Tree(tmp_path)
+    with (tmp_path / "lower/file").open("ab") as file:
+        file.truncate(8 << 20)
+        file.write(b"tail")
+    assert tree.union.writable(tree.at("file")).st.st_blocks * 512 < 1 << 20
+    assert (tmp_path / "upper/file").read_bytes() == (tmp_path / "lower/file").read_bytes()
+    os.utime(tmp_path / "lower/dir/file", (0, 0))
+    emptied = tree.union.writable(tree.at("dir/file"), is_emptied=True).st
+    assert (emptied.st_size, emptied.st_mode, emptied.st_mtime > 0) == (0, stat.S_IFREG | 0o640, True)
