@@ -13,6 +13,7 @@ from knarr.ctl.lib import defaults
 from knarr.ctl.lib.interrupts import keep_interrupts
 from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
+from knarr.installation import imports
 lazy from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
 lazy from knarr.ctl.lib.errors import CtlError, report
 lazy from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
@@ -167,6 +168,16 @@ LINUX_COMMANDS = (HOST_COMMANDS - PORTABLE_HOST_COMMANDS) | {"leave", "dev", "in
 """The commands that run or manage containers on this host."""
 QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help", "kind"}
 """The commands that do not depend on the local cluster, and so print no warnings about it."""
+# fmt: off
+EAGER_COMMANDS = {
+    "dev", "intercept", "ui", "demo", "lab", "test-cluster", "test-fault", "port-forward",
+    "up", "down", "status", "join", "leave", "upgrade", "recover", "backup", "enter", "kind", "config",
+}
+# fmt: on
+"""The commands whose plain imports are not made lazy, because a module could be gone or unreadable when they need it.
+
+Those in the first line run for a long time. The others may enter a cluster's namespaces, or act as the user of sudo.
+"""
 
 FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
@@ -284,7 +295,22 @@ def main() -> None:
     It exits without the interpreter's shutdown, which takes a fifth of a command's time. Everything is closed by then.
     """
     words = _utf8_arguments()
+    imports.fail_after_upgrade()
+    if not _is_eager(words):
+        imports.make_all_lazy()
     os._exit(exit_code_of(words, warm.directory_for(words, ROOT.commands)))
+
+
+def _is_eager(words: Sequence[str]) -> bool:
+    """Return whether the command may be one of ``EAGER_COMMANDS``. The words have not been parsed yet."""
+    may_be_value = False
+    for word in words:
+        if word in EAGER_COMMANDS:
+            return word != "dev" or "--dry-run" not in words
+        if word in ROOT.commands and not may_be_value:
+            break
+        may_be_value = word.startswith("-") and "=" not in word
+    return False
 
 
 def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from ipaddress import ip_network
 from typing import Any
 
+from knarr.installation import imports
 from knarr.network import cluster_addresses
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
@@ -260,6 +261,7 @@ def main() -> None:
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     cluster_addresses.add_flag(parser)
     options = parser.parse_args()
+    imports.exit_after_upgrade()
     cluster_addresses.install(options.address_table)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # Ctrl-C signals the whole group; let the parent stop us

@@ -16,12 +16,14 @@ sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets 
 
 from support import abilities, event_loops, isolation, parts, programs, scheduling, skips, stopping
 
+from knarr.installation.imports import make_own_eager
 from knarr.linux.directories import remove_tree
 
 TESTS = Path(__file__).parent
 LONG_TIMEOUT_S = 900
 """The time limit of a long test that sets none. The release check runs four at once, possibly on a slow host."""
 
+make_own_eager()  # or a lazy import could first be used while a test has patched its value, and keep that for good
 isolation.enter()
 event_loops.install()
 

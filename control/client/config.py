@@ -13,6 +13,7 @@ from knarr.control.client.kubeconfig import SECTIONS, mark_of, pem_file
 from knarr.formats.text import decode_source
 from knarr.rpc.tls import TLS
 from knarr.storage.user_files import read_file
+lazy from knarr.control.client.http.login import login_of
 
 if TYPE_CHECKING:
     from knarr.control.client.http.login import Login
@@ -145,8 +146,6 @@ def _entry(path: Path, config: Mapping[str, Any], section: str, name: object) ->
 
 
 def _login(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
-    from knarr.control.client.http.login import login_of  # clusters of ctl up do not need it
-
     try:
         return login_of(path, cluster, user)
     except ValueError as err:

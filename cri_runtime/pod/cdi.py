@@ -16,6 +16,7 @@ from knarr.cri_runtime.shim.spec import Hook, Spec
 from knarr.formats import go_json
 from knarr.formats.text import decode_source
 from knarr.protos.cri import runtime_pb2 as cri
+lazy from knarr.formats import yaml_reader
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """The directories that contain CDI device specs. Later directories take precedence."""
@@ -89,8 +90,6 @@ def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
 def _parse(path: Path) -> Any:
     if path.suffix == ".json":
         return go_json.loads(path.read_bytes(), _SPEC)
-    from knarr.formats import yaml_reader
-
     documents = yaml_reader.load(decode_source(path.read_bytes()), yaml_reader.KUBERNETES)
     return go_json.normalize(next(iter(documents), None), _SPEC)
 

@@ -9,6 +9,8 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.formats.text import decode_source
 from knarr.storage.files import make_directory, replace_file
 from knarr.storage.user_files import read_file
+lazy from knarr.ctl.lib.console.text_files import warn_about
+lazy from knarr.formats import yaml_reader
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,8 +51,6 @@ KEYS = {field.name.replace("_", "-"): field.name for field in fields(Settings)}
 
 def read(path: Path) -> Settings:
     """Read a crictl.yaml file. Raises FileNotFoundError if it is missing, and CtlError if it is invalid."""
-    from knarr.ctl.lib.console.text_files import warn_about
-    from knarr.formats import yaml_reader
 
     def as_text(node: yaml_reader.Node, data: object) -> object:
         return node.text if node.is_scalar else data

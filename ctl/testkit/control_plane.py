@@ -3,7 +3,7 @@
 The upstream Kubernetes binaries are started in stages, because they exit if a dependency is missing. knarr's components
 retry, so they start together, and on Linux they are forked from one process to save import time.
 
-Many imports here are inside functions, so that they overlap with the start of those processes.
+Many imports here are lazy, so that they overlap with the start of those processes.
 """
 
 import json

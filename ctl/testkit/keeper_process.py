@@ -20,7 +20,7 @@ startup or the cleanup by acquiring the corresponding lock:
 | standard output | ``READY``, or why the startup failed | when the startup has succeeded or failed |
 | standard error | why the cleanup failed | when the keeper exits |
 
-Many imports are inside functions, so that a test run that never uses its Docker engine has almost no overhead.
+Many imports are lazy, so that a test run that never uses its Docker engine has almost no overhead.
 """
 
 import json
@@ -78,7 +78,7 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
     with ExitStack() as stack:
         try:
             if "adopted" in arguments:
-                stack.callback(_remove_adopted, Path(arguments["adopted"]), arguments["machines"])
+                stack.callback(_remove_adopted, Cluster, Path(arguments["adopted"]), arguments["machines"])
             elif "docker_images" in arguments:
                 _serve_docker(stack, directory, Path(arguments["docker_images"]))
             else:
@@ -131,10 +131,11 @@ def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is
     (directory / WARNINGS).write_text("\n".join(warnings))
 
 
-def _remove_adopted(state_dir: Path, machines: int) -> None:
+def _remove_adopted(cluster_class: type[Cluster], state_dir: Path, machines: int) -> None:
+    """Remove the owner's cluster. The caller has loaded its class in advance, since knarr may be upgraded meanwhile."""
     if not state_dir.exists():  # the test process has already removed the cluster
         return
-    Cluster(state_dir=state_dir, machines=machines).close()
+    cluster_class(state_dir=state_dir, machines=machines).close()
     shutil.rmtree(state_dir, ignore_errors=True)
 
 

@@ -4,6 +4,7 @@ This module is pure (it does no I/O).
 """
 
 import codecs
+lazy import re
 
 UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 NOT_UTF8 = "not UTF-8 text: save the file as UTF-8"
@@ -24,8 +25,6 @@ def to_unicode(text: str | bytes) -> str:
     text = text if isinstance(text, str) else text.decode(errors="surrogateescape")
     if text.isascii():
         return text
-    import re  # ctl's fast path uses this module, and does not load re
-
     return re.sub("[\ud800-\udfff]", "\ufffd", text)
 
 

@@ -22,7 +22,7 @@ lazy import uvloop
 from knarr.concurrency.cancellation import current_task, when_stuck
 from knarr.concurrency.tasks import TaskSet, expected_errors
 from knarr.formats.redaction import redact
-from knarr.installation import portable
+from knarr.installation import imports, portable
 from knarr.processes import watchdog
 from knarr.storage import full_disk
 lazy from knarr.installation.release import release
@@ -136,8 +136,9 @@ def run(service: Coroutine[Any, Any, None]) -> None:
     """Run a ``serve`` coroutine as the main function of this process.
 
     Exits with 0 after SIGTERM or SIGINT. Exits with 1 and one line on stderr when the service fails to start, fails
-    later, or is stuck (see ``watchdog.py``).
+    later, is stuck (see ``watchdog.py``), or needs another module after knarr has been upgraded.
     """
+    imports.exit_after_upgrade()
     raise_open_file_limit()  # a login or systemd allows only 1,024
     on_stuck = partial(_exit_at_once, "canceled tasks did not stop in time")
     try:

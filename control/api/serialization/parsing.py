@@ -14,6 +14,8 @@ from typing import Any
 from knarr.concurrency.cpu_budget import YAML_BYTES_IN_LOOP, leave_loop
 from knarr.control.api.serialization.errors import ERRORS_MAX, DecodeError
 from knarr.formats.text import has_invalid_bytes
+lazy from knarr.control.api.serialization import yaml_io
+lazy from knarr.formats import yaml_reader
 
 JSON = Any
 
@@ -37,8 +39,6 @@ def yaml_documents(
         except DecodeError:
             if duplicates is None and warn is None:
                 raise
-    from knarr.formats import yaml_reader
-
     if len(text) > YAML_BYTES_IN_LOOP or ("&" in text and "*" in text):  # aliases can expand a short text
         leave_loop()
     if duplicates is not None:
@@ -94,8 +94,6 @@ def typed_in(text: str) -> Callable[[int, str], str | None]:
 
     The function takes a zero-based document index and the scalar's path.
     """
-    from knarr.control.api.serialization import yaml_io
-
     nodes = cache(lambda: yaml_io.compose(text))  # parse only when an error needs it
     return lambda number, path: yaml_io.typed_at(nodes(), number, path)
 

@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO
 lazy from compression import zstd
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from isal import isal_zlib
 
@@ -23,8 +24,6 @@ AHEAD = 4
 
 
 def _thread() -> ThreadPoolExecutor:
-    from concurrent.futures import ThreadPoolExecutor  # slow to import, and most worker processes do not need it
-
     return ThreadPoolExecutor(1, thread_name_prefix="layer")
 
 

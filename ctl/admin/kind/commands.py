@@ -27,6 +27,13 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import nodes
 from knarr.installation.release import release
 from knarr.linux.architecture import architecture
+lazy from knarr.containers.kind import differences
+lazy from knarr.ctl.admin.kind import config, contexts, lifecycle, logs
+lazy from knarr.ctl.admin.kind.deletion import delete, differences_of
+lazy from knarr.ctl.admin.kind.images import docker_ids, load_file, load_from_docker, select_runtimes
+lazy from knarr.ctl.client.cluster_kubeconfig import export, standalone_config
+lazy from knarr.ctl.client.kubeconfig import render
+lazy from knarr.formats.text import decode_source, reason
 
 KIND_VERSION = "0.33.0"
 """The kind version that ``ctl kind`` emulates and reports. Scripts check it against their minimum version."""
@@ -119,8 +126,6 @@ def create_cluster(
     **implied: object,
 ) -> None:
     """Create a cluster with a name, with free ports and address ranges, and make it kubectl's current context."""
-    from knarr.ctl.admin.kind import config, contexts, lifecycle
-
     output = lifecycle.Output(_info, _info if context.of_kind.get("verbosity") else lambda line: None)
     with _failing_as("failed to create cluster"):
         requested = config.parse(_read_config(file), output.warn) if file else config.Config()
@@ -135,8 +140,6 @@ def create_cluster(
 
 
 def _read_config(file: str) -> str:
-    from knarr.formats.text import decode_source, reason
-
     try:
         return decode_source(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
     except (OSError, ValueError) as err:
@@ -180,9 +183,6 @@ def delete_clusters(
 
 
 def _delete(name: str, kubeconfig: str | None) -> None:
-    from knarr.containers.kind import differences
-    from knarr.ctl.admin.kind.deletion import delete, differences_of
-
     with _failing_as(f'failed to delete cluster "{name}"'):
         # A script that fails often deletes its cluster, and with it the events that explain the failure.
         if (existing := named_clusters.find(name)) and (texts := differences_of(existing)):
@@ -231,10 +231,6 @@ NO_CONTROL_PLANE = "could not locate any control plane nodes for cluster named {
 @INTERNAL
 def get_kubeconfig(context: Context, name: str | None, internal: bool) -> None:
     """Print a kubeconfig for the cluster's administrator."""
-    from knarr.ctl.admin.kind import contexts
-    from knarr.ctl.client.cluster_kubeconfig import standalone_config
-    from knarr.ctl.client.kubeconfig import render
-
     cluster = _existing(name, NO_CONTROL_PLANE)
     config = standalone_config(cluster, contexts.name_of(_name(name)), contexts.server_of(cluster, internal))
     cli.echo(render(config, as_json=False), raw=True)
@@ -246,9 +242,6 @@ def get_kubeconfig(context: Context, name: str | None, internal: bool) -> None:
 @INTERNAL
 def export_kubeconfig(context: Context, name: str | None, kubeconfig: str | None, internal: bool) -> None:
     """Add the cluster to kubectl's config, as the current context."""
-    from knarr.ctl.admin.kind import contexts
-    from knarr.ctl.client.cluster_kubeconfig import export
-
     cluster = _existing(name, NO_CONTROL_PLANE)
     context_name = contexts.name_of(_name(name))
     contexts.check_replaceable(_name(name), kubeconfig, lambda text: _info(f"WARNING: {text}"))
@@ -262,8 +255,6 @@ def export_logs(
     context: Context, name: str | None, directory: str = cli.argument(default="", metavar="[DIRECTORY]")
 ) -> None:
     """Copy the logs of the components and of the pods into a directory, by default a new temporary one."""
-    from knarr.ctl.admin.kind import logs
-
     cluster = _existing(name, "unknown cluster {}")
     directory = directory or tempfile.mkdtemp(prefix="knarr-logs-")
     _info(f'Exporting logs for cluster "{_name(name)}" to:')
@@ -273,8 +264,6 @@ def export_logs(
 
 
 def _runtimes(name: str | None, node_names: Sequence[str]) -> dict[str, str]:
-    from knarr.ctl.admin.kind.images import select_runtimes
-
     cluster = _existing(name, "no nodes found for cluster {}")
     if note := _stopped_note(cluster):
         raise CtlError(note)
@@ -291,8 +280,6 @@ def load_docker_image(
     images: Sequence[str] = cli.argument(nargs=-1, metavar="IMAGE..."),
 ) -> None:
     """Copy images to the nodes from the daemon that docker uses. Without docker, they are those of 'ctl image'."""
-    from knarr.ctl.admin.kind.images import docker_ids, load_from_docker
-
     if not images:
         raise CtlError("a list of image names is required")
     ids = docker_ids(images)
@@ -309,8 +296,6 @@ def load_image_archive(
     archives: Sequence[str] = cli.argument(nargs=-1, metavar="FILE..."),
 ) -> None:
     """Load the images of tar archives into the nodes."""
-    from knarr.ctl.admin.kind.images import load_file
-
     if not archives:
         raise CtlError("name of image archive is required")
     for archive in archives:

@@ -17,6 +17,13 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node, own_files
 from knarr.storage.files import replace_file
+lazy from knarr.ctl.admin.kind.containerd_patches import Registries
+lazy from knarr.ctl.client.images.replication import ids_by_name
+lazy from knarr.ctl.local.host.restart import restart_components
+lazy from knarr.ctl.local.state.components import kubelet
+lazy from knarr.ctl.local.state.lock import exclusive_cluster
+lazy from knarr.formats.toml import load_toml
+lazy from knarr.rpc.blocking_client import run_blocking
 
 REQUESTS = PurePosixPath("/run/knarr-restart")
 LOCAL_CAS = PurePosixPath("/usr/local/share/ca-certificates")
@@ -74,9 +81,6 @@ def run_ctr(cluster: LocalCluster, node: Node, arguments: Sequence[str]) -> int:
 
 
 def _list_images(cluster: LocalCluster, node: Node, is_quiet: bool) -> int:
-    from knarr.ctl.client.images.replication import ids_by_name
-    from knarr.rpc.blocking_client import run_blocking
-
     ids = run_blocking(ids_by_name(node.files(cluster.layout).runtime_endpoint))
     rows = {"REF": "ID", **ids}
     for name in ids if is_quiet else rows:
@@ -113,9 +117,6 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
 
     No restart is needed, because the runtime rereads them on each pull. The registry settings affect all nodes.
     """
-    from knarr.ctl.admin.kind.containerd_patches import Registries
-    from knarr.formats.toml import load_toml
-
     layout = cluster.layout
     files = own_files(layout, cluster.settings, node)
     trusted = files.locate(REGISTRY_HOSTS / "_default").host_path
@@ -143,10 +144,6 @@ def _apply_runtime_config(cluster: LocalCluster, node: Node) -> None:
 
 
 def _restart_kubelet(cluster: LocalCluster, node: Node) -> None:
-    from knarr.ctl.local.host.restart import restart_components
-    from knarr.ctl.local.state.components import kubelet
-    from knarr.ctl.local.state.lock import exclusive_cluster
-
     with exclusive_cluster(cluster.layout) as cluster:
         if not cluster.layout.run.exists():  # 'ctl down' had the lock
             name = cluster.settings.cluster_name

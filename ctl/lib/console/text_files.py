@@ -4,11 +4,14 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from pathlib import Path
+lazy from http.client import HTTPException
+lazy from urllib.error import HTTPError
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.formats.text import decode_source
 from knarr.storage.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
+lazy from knarr.network.http_proxy import open_url, split_login
 
 SUFFIXES = (".yaml", ".yml", ".json")
 """Suffixes of the manifests in a directory, in upper or lower case."""
@@ -72,11 +75,6 @@ def text_of(name: str, data: bytes) -> str:
 
 def download(url: str) -> bytes:
     """Download ``url`` and return its content. Raises CtlError."""
-    from http.client import HTTPException
-    from urllib.error import HTTPError
-
-    from knarr.network.http_proxy import open_url, split_login
-
     request, url = url, split_login(url)[0]
     try:
         with open_url(request, TIMEOUT_S) as response:

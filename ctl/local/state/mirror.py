@@ -13,6 +13,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import PORTS
 from knarr.storage.files import replace_file
 from knarr.storage.user_files import read_file
+lazy from knarr.formats.toml import load_toml  # a program that starts clusters may have another package knarr
 
 TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
 #
@@ -80,9 +81,6 @@ def _table(name: str, url: str) -> str:
 
 
 def _mirrors(layout: Layout, name: str) -> list[str]:
-    # Imported here, because a program that only starts clusters may have another package named knarr.
-    from knarr.formats.toml import load_toml
-
     try:
         body = load_toml(read_file(layout.registries))
         # TOML reads a host name without quotes as nested tables.

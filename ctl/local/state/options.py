@@ -10,6 +10,8 @@ from urllib.parse import urlsplit
 from knarr.formats.text import decode_source, to_unicode
 from knarr.formats.units import duration_s, parse_size
 from knarr.storage.user_files import read_repeatably
+lazy from knarr.control.api.formats.quantity import parse
+lazy from knarr.control.api.security.auditpolicy import parse_rules
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
 """The places to which a setting can be copied: joining nodes, joining control planes, and backups."""
@@ -46,8 +48,6 @@ def size_limit(text: str) -> int:
 
 def log_size(text: str) -> int:
     """Parse a log size such as 10Mi into bytes. Raises ValueError if it is invalid or too small."""
-    from knarr.control.api.formats.quantity import parse
-
     try:
         size = int(parse(text))
     except ValueError:
@@ -136,8 +136,6 @@ def program_flag(text: str) -> str:
 
 def policy_text(file: str) -> str:
     """Read and validate an audit policy file. An empty file name returns an empty string. Raises ValueError."""
-    from knarr.control.api.security.auditpolicy import parse_rules
-
     try:
         if text := file and decode_source(read_repeatably(file)):
             parse_rules(text)

@@ -25,7 +25,6 @@ from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.errors import NotRoot
 from knarr.ctl.main import ROOT, run
 from knarr.ctl.verbs.version import document
-from knarr.installation import stale_code
 from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 
@@ -389,7 +388,7 @@ def test_a_missing_system_library_gives_advice_and_no_traceback() -> None:
 def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = AttributeError("module has no attribute 'New'")
     assert explain(missing) is None
-    monkeypatch.setattr(stale_code, "stale_code_error", lambda: "run pip")
+    monkeypatch.setattr("knarr.ctl.lib.errors.stale_code_error", lambda: "run pip")
     assert explain(missing) == "error: run pip (AttributeError: module has no attribute 'New')"
 
 
@@ -423,7 +422,7 @@ def test_the_runtime_is_started_only_if_its_socket_has_no_listener(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.delenv("CONTAINER_RUNTIME_ENDPOINT", raising=False)
-    monkeypatch.setattr("knarr.ctl.local.host.runtime.ensure_runtime", lambda layout: "started")
+    monkeypatch.setattr("knarr.ctl.client.context.ensure_runtime", lambda layout: "started")
     context = Context(state_dir=tmp_path)
     assert context.ensure_runtime() == "started"
     (tmp_path / "run").mkdir()

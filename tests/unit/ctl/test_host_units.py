@@ -6,7 +6,6 @@ from unittest.mock import MagicMock
 import pytest
 
 from knarr.ctl.local.host import docker_socket, systemd
-from knarr.ctl.local.state import pki
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 
@@ -39,7 +38,7 @@ def test_the_default_socket_is_linked_only_if_docker_does_not_need_it(tmp_path, 
 
 
 def test_a_tcp_socket_gets_certificates(tmp_path, monkeypatch):
-    monkeypatch.setattr(pki, "ensure_docker_pki", ensure := MagicMock())
+    monkeypatch.setattr("knarr.ctl.local.host.docker_socket.ensure_docker_pki", ensure := MagicMock())
     cluster = SimpleNamespace(layout=Layout(tmp_path), settings=SimpleNamespace(docker_tcp="127.0.0.1:2376"))
     docker_socket.prepare(cluster)
     ensure.assert_called_once_with(cluster.layout.docker_pki, cluster.settings)

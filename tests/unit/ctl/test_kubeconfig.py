@@ -66,6 +66,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         (tmp_path / "state/pki").mkdir(parents=True, exist_ok=True)
         (tmp_path / "state/pki" / name).write_text(f"the {name}")
     monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr("knarr.ctl.client.global_flags.DEFAULT_STATE_DIR", tmp_path / "state")
     return tmp_path / "home"
 
 
@@ -328,6 +329,7 @@ def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
 def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """``state`` is the local cluster, ``far`` a remote knarr cluster, and ``prod`` a third-party cluster."""
     monkeypatch.setattr("knarr.ctl.client.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setattr("knarr.ctl.client.fast_config.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
     rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
     (state / "config").write_text(json.dumps(rendered))

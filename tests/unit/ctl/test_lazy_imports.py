@@ -82,7 +82,7 @@ def modules_of(*args: str) -> set[str]:
         ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
         ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
         ("up --help", "ctl.admin.up", "pyroute2 aiohttp"),
-        ("kind load image-archive /no/such.tar", "ctl.admin.kind.images", "asyncio grpc google ctl.admin.up"),
+        ("kind load image-archive /no/such.tar", "ctl.admin.kind.commands", "asyncio grpc google ctl.admin.up"),
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:
@@ -91,11 +91,16 @@ def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> N
     assert not {name for name in modules for part in unused.split() if name == part or name.startswith(f"{part}.")}
 
 
-def test_a_push_imports_no_slow_modules() -> None:
-    def modules_after(statement: str) -> set[str]:
-        command = [sys.executable, "-c", f"{statement}; import sys; print(*sys.modules)"]
-        return set(subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split())
+def modules_after(statement: str) -> set[str]:
+    command = [sys.executable, "-c", f"{statement}; import sys; print(*sys.modules)"]
+    return set(subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split())
 
+
+def test_kind_loads_images_without_slow_modules() -> None:
+    assert not modules_after("import knarr.ctl.admin.kind.images") & {"asyncio", "grpc", "google", "knarr.ctl.admin.up"}
+
+
+def test_a_push_imports_no_slow_modules() -> None:
     loaded = modules_after("import knarr.ctl.main, knarr.ctl.lib.errors, knarr.ctl.image.transfer") - modules_after(
         "pass"
     )

@@ -37,7 +37,7 @@ def run(monkeypatch, tmp_path):
     monkeypatch.setattr(main, "read", read)
     monkeypatch.setattr(cli.Parameter, "is_required", False)
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("knarr.ctl.local.state.named_clusters.state_dir_of", tmp_path.joinpath)
+    monkeypatch.setattr("knarr.ctl.main.state_dir_of", tmp_path.joinpath)
     monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path / "a"))
     monkeypatch.chdir(tmp_path)
     for name in "ab":

@@ -48,7 +48,9 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name in ("KUBECONFIG", "KNARR_STATE_DIR", "KNARR_KUBECONFIG"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", state)
+    monkeypatch.setattr("knarr.ctl.client.global_flags.DEFAULT_STATE_DIR", state)
     monkeypatch.setattr("knarr.ctl.client.context.DEFAULT_STATE_DIR", str(state))
+    monkeypatch.setattr("knarr.ctl.client.fast_config.DEFAULT_STATE_DIR", str(state))
     files = {
         **{f"state/pki/{name}": name for name in ("ca.crt", "other.crt", "admin.crt", "admin.key")},
         "state/config": config(GRPC, is_marked=False),

@@ -227,6 +227,7 @@ def test_ctl_reads_a_kubeconfig_as_kubectl_does(case, site, tmp_path, monkeypatc
     (tmp_path / "first").write_text("contexts: [{name: x, context: {cluster: c, user: u}}]")
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/first:{directory}/config")
     monkeypatch.setattr("knarr.ctl.local.state.layout.DEFAULT_STATE_DIR", tmp_path / "no-cluster")
+    monkeypatch.setattr("knarr.ctl.client.global_flags.DEFAULT_STATE_DIR", tmp_path / "no-cluster")
     monkeypatch.delenv("KNARR_STATE_DIR", raising=False)
     monkeypatch.setattr(os, "isatty", lambda _: False)
     arguments = ["--context=x", "get", "--raw=/healthz"]

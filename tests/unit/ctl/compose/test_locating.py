@@ -11,7 +11,6 @@ from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.ctl.compose.group import Session
 from knarr.ctl.compose.pods import engine_names
 from knarr.ctl.compose.pods.listing import Listing
-from knarr.ctl.dev.targets import existing
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.markers import PART_OF
@@ -77,7 +76,7 @@ def test_only_deployed_pods_take_precedence_over_the_engine(shop, kind, expected
 def test_volumes_left_on_pods_are_not_mistaken_for_a_project_on_the_engine(shop, monkeypatch, capsys):
     session = session_with(shop, [deployed(PersistentVolumeClaim, shop)], [("shop-a", "a")])
     engine = SimpleNamespace(client=session.client)
-    monkeypatch.setattr(existing, "find_engine", lambda *_: engine)
+    monkeypatch.setattr("knarr.ctl.compose.pods.lookup.find_engine", lambda *_: engine)
     assert session.locate(session.project()) is None
     assert "ctl compose -p shop-a" in capsys.readouterr().err
 

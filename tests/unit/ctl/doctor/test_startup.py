@@ -28,7 +28,8 @@ def start(tmp_path, monkeypatch, capfd):
     """Run one of the checks of ``ctl up`` with the given facts, and return the warnings."""
 
     def run(name, facts, starts_node=True, **settings):
-        monkeypatch.setattr(checks, "AT_STARTUP", [check for check in checks.AT_STARTUP if check.name == name])
+        chosen = [check for check in checks.AT_STARTUP if check.name == name]
+        monkeypatch.setattr("knarr.ctl.admin.doctor.AT_STARTUP", chosen)
         for fact, value in ({"modules_on_disk": ()} | facts).items():
             monkeypatch.setattr(Facts, fact, value)
         check_host(LocalCluster(Layout(tmp_path), Settings("vm", "127.0.0.1", **settings)), starts_node)

@@ -128,7 +128,7 @@ def test_an_existing_cluster_keeps_its_ranges_and_its_nodes(changes):
 @pytest.mark.parametrize("line", ["-n other delete cluster", "delete -nother cluster", "--name=other delete cluster"])
 def test_a_name_may_precede_the_command(monkeypatch, line):
     deleted = []
-    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", *line.split()])
     assert deleted == ["other"]
 
@@ -137,7 +137,7 @@ def test_deleting_all_clusters_spares_those_without_a_name(parent, monkeypatch):
     store(parent / "named", "named")
     store(parent / "unnamed", "")
     deleted = []
-    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", "delete", "clusters", "--all"])
     assert deleted == ["named"]
 
@@ -198,7 +198,7 @@ def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, cap
     monkeypatch.setattr("knarr.ctl.admin.kind.commands.rootless_user", lambda: user)
     store(parent / "kind", "kind")
     differences.record(parent / "kind/kubelet", ["a file has no effect"] * 2)
-    monkeypatch.setattr(deletion, "delete", lambda name, kubeconfig: None)
+    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: None)
     run(["kind", "delete", "cluster"])
     warning = capsys.readouterr().err.partition("needs the real kind:\n")[2]
     assert warning.startswith(f"  - a file has no effect\n{REAL_KIND}\n")
