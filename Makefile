@@ -58,10 +58,8 @@ check: $(VENV)/tests
 test: $(VENV)/tests
 	@$(BIN)/python -m tests.run quick
 
-# After DEADLINE, which is a Unix time, the optional tests are skipped. See docs/internals/conventions.md.
-DEADLINE ?=
 test-rest: $(VENV)/tests judges
-	@$(BIN)/python -m tests.run rest $(if $(DEADLINE),--deadline=$(DEADLINE))
+	@$(BIN)/python -m tests.run rest
 
 PART ?= quick
 ROUNDS ?= 3

@@ -5,7 +5,6 @@ import gc
 import os
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,7 +13,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``support`` or ``chaos``
 
-from support import abilities, event_loops, isolation, parts, programs, scheduling, skips, stopping
+from support import abilities, cpu_report, event_loops, isolation, parts, programs, scheduling, stopping
 
 from knarr.installation.imports import make_own_eager
 from knarr.linux.directories import remove_tree
@@ -33,7 +32,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background jo
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=("quick", "rest"), help="only the tests of make test, or of make test-rest")
-    parser.addoption("--deadline", type=float, help="skip the optional tests after this Unix time")
+    parser.addoption("--cpu-report", type=Path, metavar="FILE", help="append the CPU time of each test to this file")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -52,6 +51,8 @@ def _may_have(part: str, file: Path) -> bool:
 def pytest_configure(config: pytest.Config) -> None:
     config.option.loadscopereorder = False  # xdist would start with the groups that have most tests, not the longest
     config.pluginmanager.register(stopping.GracefulStop())
+    if file := config.getoption("cpu_report"):
+        config.pluginmanager.register(cpu_report.CpuReport(file.absolute()))
 
 
 @pytest.hookimpl(trylast=True)  # after the fixtures and the workers have ended
@@ -65,10 +66,6 @@ def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if part := config.getoption("part"):
         items[:] = [item for item in items if _part_of(item) == part]
-    optional = {TESTS / name for name in scheduling.OPTIONAL}
-    for item in items:
-        if item.path in optional:
-            item.add_marker(pytest.mark.optional)
     if config.getoption("timeout", None) is None:  # a marker would override the flag
         for item in items:
             if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
@@ -105,9 +102,6 @@ def _fixture_group(item: pytest.Item) -> str:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    deadline = item.config.getoption("deadline")
-    if deadline is not None and time.time() > deadline and item.get_closest_marker("optional"):
-        pytest.skip(skips.OUT_OF_TIME)
     for marker in item.iter_markers("root"):
         abilities.require_root(**marker.kwargs)
     for marker in item.iter_markers("needs"):

@@ -20,13 +20,11 @@ from knarr.installation.packages import PACKAGES
 PROJECT = Path(__file__).parents[1]
 
 # Four workers on two CPUs, since the tests often wait. Tests with the marker "serial" run apart, one file per worker.
-# The other optional tests come last, so that a slow host spends its time on those that it may not skip.
 PHASES = {
     "quick": [("--dist=loadgroup", "-m", "not long", "tests")],
     "rest": [
-        ("--dist=loadgroup", "-m", "not serial and not optional and not long", "tests"),
+        ("--dist=loadgroup", "-m", "not serial and not long", "tests"),
         ("--dist=loadfile", "-m", "serial and not long", "tests/e2e"),
-        ("--dist=loadgroup", "-m", "not serial and optional and not long", "tests"),
     ],
 }
 INTERRUPTED = 2

@@ -7,7 +7,6 @@ import os
 
 GUEST = "make test-long K=guest-cgroup2 runs them in a virtual machine"
 OTHER_KERNEL = "run them on a kernel that has this feature"
-OUT_OF_TIME = "this host was too slow to run the optional tests before the deadline"
 
 DECLARED = {
     "this host has more than cgroup v2": GUEST,
@@ -30,7 +29,6 @@ DECLARED = {
     "OCI_CONFORMANCE does not name a conformance suite": "see tests/contract/images/test_conformance.py",
     "needs a standalone Python": "run 'uv python install' on a host that can reach GitHub, and delete .venv/wheels",
     "does not apply": "the other parameters of these tests cover it",
-    OUT_OF_TIME: "make test-rest runs them if DEADLINE is not set",
 }
 """How to run the tests, by the start of the reason."""
 

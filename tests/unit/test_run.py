@@ -5,12 +5,11 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 from run import Results, summarize
-from support import skips
+from support import cpu_report, skips
 from support.programs import system_program
 
 TESTS = Path(__file__).parents[1]
@@ -34,6 +33,12 @@ def test_slow(): pass
 @pytest.mark.quick
 @pytest.mark.needs("sh")
 def test_needs(): pass
+"""
+DETACHING = """
+import subprocess, sys
+def test_detaches():
+    program = "import time\\nwhile time.process_time() < 0.5: pass"
+    subprocess.run(["setsid", "--fork", sys.executable, "-c", program], stdout=subprocess.PIPE)
 """
 UNCLOSED = """
 import asyncio, socket
@@ -110,13 +115,12 @@ def test_a_skip_is_explained_to_users_and_fails_ci_unless_it_is_declared(run_pyt
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seconds_left", "totals"), [(None, "2 passed"), (3600, "2 passed"), (-1, "1 passed, 1 skip")])
-def test_only_optional_tests_are_skipped_and_only_after_the_deadline(run_pytest, seconds_left, totals):
-    files = dict.fromkeys(("e2e/test_kind.py", "e2e/test_other.py"), "def test_plain(): pass")
-    flags = [] if seconds_left is None else [f"--deadline={time.time() + seconds_left}"]
-    lines = run_pytest(files, "-rp", *flags)
-    assert "PASSED tests/e2e/test_other.py::test_plain" in lines
-    assert lines[-1].startswith(totals)
+@pytest.mark.root
+def test_the_cpu_report_counts_a_process_that_has_detached(run_pytest, tmp_path):
+    run_pytest({"unit/test_a.py": DETACHING, "unit/test_b.py": "def test_plain(): pass"}, "--cpu-report=report")
+    (costly, seconds), (cheap, few_seconds) = cpu_report.by_file((tmp_path / "report").read_text())
+    assert (costly, cheap) == ("tests/unit/test_a.py", "tests/unit/test_b.py")
+    assert seconds >= 0.5 > few_seconds
 
 
 def test_an_expected_failure_is_no_skip(tmp_path):

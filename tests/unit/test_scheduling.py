@@ -9,7 +9,7 @@ TESTS = Path(__file__).parents[1]
 
 
 def test_the_order_names_tests_that_exist() -> None:
-    places = (*scheduling.LONGEST, *scheduling.ORDER, *scheduling.OPTIONAL)
+    places = (*scheduling.LONGEST, *scheduling.ORDER)
     assert [place for place in places if not (TESTS / place).exists()] == []
 
 

@@ -58,7 +58,7 @@ def test_each_named_test_has_a_variant_that_ci_always_runs() -> None:
     named = {test for table in GUARANTEES.values() for tests in table.values() for test in tests}
     named.update(ownership_tests())
     files = sorted({f"tests/{name.partition('::')[0]}" for name in named})
-    selection = ["-m", "not long and not optional", *files]
+    selection = ["-m", "not long", *files]
     command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", *selection]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
