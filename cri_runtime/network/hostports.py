@@ -93,8 +93,11 @@ def plan_listening_ports(mappings: Iterable[PortMapping], node_ip: str) -> list[
 
 
 def add_requests(table: str, ports: Iterable[HostPort]) -> list[Request]:
-    """The requests that put ``ports`` into the maps of a table."""
-    return [nft.add_elements(table, port.map, {port.key: port.target}, f"map host port {port}") for port in ports]
+    """The requests that put ``ports`` into the maps of a table. They are compact, because a range has many ports."""
+    maps: dict[str, dict[bytes, bytes]] = {}
+    for port in ports:
+        maps.setdefault(port.map, {})[port.key] = port.target
+    return [request for name, elements in maps.items() for request in nft.add_values(table, name, elements)]
 
 
 def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS, except_table: str = "") -> Iterator[HostPort]:
@@ -193,6 +196,8 @@ class HostPorts:
                 raise HostPortTaken(
                     f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}", port.endpoint
                 )
+        if len({(port.map, port.key) for port in ports}) < len(ports):
+            raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is already mapped")
         self._refuse_published(ports, kernel)
 
     def _refuse_published(self, ports: list[HostPort], kernel: Netlink, except_table: str = "") -> None:

@@ -12,6 +12,7 @@ import socket
 import struct
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Self
 
@@ -28,6 +29,8 @@ NLA_F_NESTED = 0x8000
 SO_SNDBUFFORCE = 32
 SEND_BYTES = 1 << 17
 """The largest batch that fits into a socket's default send buffer."""
+SEND_RESERVE_BYTES = 32
+"""The part of the send buffer that netlink does not let a batch use."""
 RECEIVE_BYTES = 120 << 10
 """The size of the receive buffer.
 
@@ -126,6 +129,18 @@ class Netlink:
         """Close the socket."""
         self._socket.close()
 
+    def make_room(self, size: int) -> int:
+        """Enlarge the send buffer for a batch of ``size`` bytes, and return the size of the largest batch that fits.
+
+        That may be less than ``size``, because only real root may exceed the sysctl ``net.core.wmem_max``.
+        """
+        if size <= SEND_BYTES:
+            return SEND_BYTES
+        for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
+            with suppress(PermissionError):
+                self._socket.setsockopt(socket.SOL_SOCKET, option, size)
+        return self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) - SEND_RESERVE_BYTES
+
     def request(self, *requests: Request) -> list[Message]:
         """Send ``requests`` to the kernel and return its responses.
 
@@ -135,9 +150,8 @@ class Netlink:
         numbered = {self._sequence + n: request for n, request in enumerate(requests, 1)}
         self._sequence += len(requests)
         batch = b"".join(encode(request, sequence) for sequence, request in numbered.items())
-        if len(batch) > SEND_BYTES:
-            self._socket.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, len(batch))
         try:
+            self.make_room(len(batch))
             self._socket.send(batch)
             return self._collect(numbered)
         except NetlinkError:
@@ -173,6 +187,11 @@ def encode(request: Request, sequence: int) -> bytes:
     flags = request.flags | NLM_F_REQUEST | (NLM_F_ACK if request.acknowledged and not is_dump else 0)
     header = HEADER.pack(HEADER.size + len(request.body), request.kind, flags, sequence, 0)
     return header + request.body + bytes(-len(request.body) % 4)
+
+
+def size_of(request: Request) -> int:
+    """Return the number of bytes that a request takes in a batch."""
+    return HEADER.size + (len(request.body) + 3 & ~3)
 
 
 def split(buf: bytes) -> Iterator[tuple[int, Message]]:

@@ -1,6 +1,6 @@
 """Keeps the kernel's nftables rules for Services up to date. ``rules.py`` describes the rules.
 
-``replace`` records the desired listeners of a Service, and ``keep`` writes all changes in one transaction. Anything
+``replace`` records the desired listeners of a Service, and ``keep`` writes all changes together. Anything
 missing from the table is handled by the userspace proxy. So after an error here, connections still work, but they are
 slower and lose their source address.
 """
@@ -14,7 +14,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from typing import Protocol
 
-from knarr.linux import bridges, conntrack, forwarding, nft
+from knarr.linux import bridges, conntrack, forwarding, nft, nft_batches
 from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
@@ -277,7 +277,8 @@ class KernelTable:
         return [nft.add_table(self.name), nft.delete_table(self.name)]
 
     def _send(self, requests: list[Request]) -> None:
-        self._kernel().request(*nft.transaction(requests))
+        # If the update needs several transactions, the userspace proxy serves what is missing between them.
+        nft_batches.commit_each(self._kernel(), requests)
 
     def _kernel(self) -> Netlink:
         """Return the netlink socket, which is kept open because closing one takes about 10 ms."""

@@ -28,15 +28,14 @@ from ipaddress import IPv4Network
 
 from knarr.control.api.networking.isolation import Isolation
 from knarr.linux import bridges, nft
-from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.proxy.hosts import arp
 from knarr.proxy.policy.ruleset import ACCEPT, DROP, check_senders
 from knarr.proxy.policy.table import Table
 
 
-def replace_table(name: str, layout: bridges.Layout, isolation: Isolation) -> list[Request]:
-    """Return the transaction that creates or replaces the nftables table which blocks direct traffic between pods."""
-    table = Table(name, nft.NFPROTO_BRIDGE)
+def describe_table(table: Table, layout: bridges.Layout, isolation: Isolation) -> None:
+    """Declare the content of the nftables table which blocks direct traffic between pods."""
     forward = [[*nft.match_device("in", port), ACCEPT] for port in layout.other_ports]
     output = []
     for network in layout.subnets:
@@ -47,7 +46,6 @@ def replace_table(name: str, layout: bridges.Layout, isolation: Isolation) -> li
     forward.append([*nft.match_ipv4_frame(), *check_senders(table, isolation)])
     table.base_chain("forward", nft.FORWARD, forward)
     table.base_chain("output", nft.OUTPUT, output)
-    return table.replacement()
 
 
 class Detour:
@@ -55,7 +53,7 @@ class Detour:
 
     def __init__(self, table: str) -> None:
         self.table = table
-        self._written: list[Request] = []
+        self._rules = Table(table, nft.NFPROTO_BRIDGE)
         self._subnets: dict[IPv4Network, str] = {}
 
     def keep(self, pods: list[IPv4Network], isolation: Isolation) -> None:
@@ -63,14 +61,11 @@ class Detour:
         layout = bridges.layout_of(pods)
         for bridge in layout.subnets.values():
             bridges.set_proxy_arp(bridge, True)
-        desired = replace_table(self.table, layout, isolation)
         with Netlink(NETLINK_NETFILTER) as kernel:
             if not kernel.request(nft.in_family(nft.NFPROTO_BRIDGE, nft.get_table(self.table))):
-                self._written = []  # another program may have flushed the ruleset
+                self._rules.forget()  # another program may have flushed the ruleset
                 self._subnets = {}
-            if desired != self._written:
-                kernel.request(*desired)
-                self._written = desired
+            self._rules.write(kernel, lambda table: describe_table(table, layout, isolation))
         for network, bridge in layout.subnets.items() - self._subnets.items():
             # Running pods have cached each other's MAC addresses, so overwrite their ARP entries.
             arp.claim(bridge, map(str, network.hosts()))

@@ -8,10 +8,11 @@ from ipaddress import IPv4Network
 from knarr.control.api.networking.isolation import Isolation
 from knarr.linux import bridges, conntrack, nft
 from knarr.linux.conntrack import Connection
-from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError
 from knarr.network import ranges
 from knarr.proxy.policy.detour import Detour
-from knarr.proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
+from knarr.proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, describe_table
+from knarr.proxy.policy.table import Table
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,8 @@ class PacketFilter:
 
     def __init__(self, table: str, detour_table: str) -> None:
         self.table = table
-        self._written: list[Request] | None = None
+        self._rules = Table(table)
+        self._is_written: bool | None = None  # None: unknown
         self._detour = Detour(detour_table)
         self._may_have_detour = True  # an earlier proxy process may have left a detour table behind
         self._bridge_error = ""
@@ -62,19 +64,16 @@ class PacketFilter:
 
     def keep(self, isolation: Isolation, closed: Sequence[Closed]) -> bool:
         """Update the rules and cut off forbidden connections. If that fails, log the error and return False."""
-        desired = replace_table(self.table, isolation, closed)
-        if desired == self._written:
-            return True
-        self._written = None
         try:
             with Netlink(NETLINK_NETFILTER) as kernel:
-                kernel.request(*desired)
-                self._terminate_forbidden(kernel, isolation, closed)
+                self._is_written = True
+                is_changed = self._rules.write(kernel, lambda table: describe_table(table, isolation, closed))
+                if is_changed or self._table_error:
+                    self._terminate_forbidden(kernel, isolation, closed)
         except NetlinkError as err:
             log.error("network policies are not enforced", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
             self._table_error = f"cannot {err.filename}: {err.strerror}"
             return False
-        self._written = desired
         self._table_error = ""
         return True
 
@@ -91,16 +90,16 @@ class PacketFilter:
 
     def forget(self) -> bool:
         """Record that another program deleted the table. Return whether it must be written again."""
-        is_needed = bool(self._written)
-        self._written = None if is_needed else self._written
-        return is_needed
+        self._rules.forget()
+        return bool(self._is_written)
 
     def remove(self) -> None:
         """Remove the nftables tables that enforce the network policies."""
         self._remove_detour()
-        if self._written != []:
+        if self._is_written is not False:
             _delete_table(self.table, nft.NFPROTO_INET)
-        self._written = []
+        self._rules.forget()
+        self._is_written = False
         self._bridge_error = ""
         self._table_error = ""
 

@@ -1,6 +1,6 @@
 """The nftables table that enforces network policies. It is the same on every node.
 
-In nft syntax, with sets of addresses named after their content::
+In nft syntax, with sets and maps named after their content::
 
     table inet knarr_policy_10_96_0_0 {
         chain forward { type filter hook forward priority filter     # between pods, and between pods and the world
@@ -27,9 +27,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from zlib import crc32
 
-from knarr.control.api.networking.isolation import PORT_MAX, Isolation, Opening
+from knarr.control.api.networking.isolation import PORT_MAX, Isolation, Opening, Openings
 from knarr.linux import nft
-from knarr.linux.netlink import Request
 from knarr.network.ranges import Ranges
 from knarr.proxy.policy.table import Rule, Table
 
@@ -55,14 +54,13 @@ def cut_mark(name: str) -> int:
     return crc32(name.encode())
 
 
-def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> list[Request]:
-    """Return the transaction that creates or replaces the table."""
-    table = Table(name)
+def describe_table(table: Table, isolation: Isolation, closed: Iterable[Closed]) -> None:
+    """Declare the content of the table."""
     services, nodeports = _service_chains(table, closed)
     destination = nft.load_ipv4("destination", nft.R0)
     service = nft.load_original_destination(nft.R0)
     nodeport = [*nft.match_local_destination(), nft.load_protocol(nft.R0), nft.load_port(nft.R1)]
-    mark = cut_mark(name)
+    mark = cut_mark(table.name)
     other = [*nft.match_ipv4(equal=False), ACCEPT]
     forward = [
         [*nft.match_mark(mark), DROP],
@@ -81,7 +79,6 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     ]
     table.base_chain("forward", nft.FORWARD, forward)
     table.base_chain("input", nft.INPUT, entering)
-    return table.replacement()
 
 
 def check_senders(table: Table, isolation: Isolation) -> list[bytes]:
@@ -94,11 +91,13 @@ def _pod_chains(table: Table, kind: str, pods: dict[int, int], isolation: Isolat
     """Create the ingress or egress chains, and return a mapping from each isolated pod's IP to its chain name."""
     end = "source" if kind == "ingress" else "destination"
 
-    def rules(place: int) -> Iterator[Rule]:
-        yield from ([*_match(table, end, opening), RETURN] for opening in isolation.openings[place])
+    def rules(openings: Openings) -> Iterator[Rule]:
+        yield from ([*_match(table, end, opening), RETURN] for opening in openings)
         yield [DROP]
 
-    return {nft.be32(address): table.chain(kind, place, rules(place)) for address, place in pods.items()}
+    used = {place: isolation.openings[place] for place in pods.values()}
+    chains = {place: table.chain(kind, openings, rules(openings)) for place, openings in used.items()}
+    return {nft.be32(address): chains[place] for address, place in pods.items()}
 
 
 def _match(table: Table, end: str, opening: Opening) -> Rule:
@@ -113,8 +112,12 @@ def _service_chains(table: Table, closed: Iterable[Closed]) -> tuple[dict[bytes,
     """Create chains that drop denied clients. Return their lookup maps for Service addresses and for node ports."""
     services = {}
     nodeports = {}
+
+    def rules(clients: Ranges) -> Iterator[Rule]:
+        yield [*table.match("source", clients), DROP]
+
     for listener in closed:
-        chain = table.chain("service", listener.clients, [[*table.match("source", listener.clients), DROP]])
+        chain = table.chain("service", listener.clients, rules(listener.clients))
         key = nft.protocol(PROTOCOLS[listener.protocol]) + nft.port(listener.port)
         if listener.address == ANY:
             nodeports[key] = chain

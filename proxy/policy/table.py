@@ -1,63 +1,147 @@
-"""Builds an nftables table: creates sets, maps and chains in the order that nftables requires."""
+"""Keeps an nftables table up to date, and writes only the parts of it that have changed.
 
-from collections.abc import Hashable, Iterable
+Sets, maps and regular chains are never modified. Different content gets a new object with a new name. An update
+therefore has three steps:
 
-from knarr.linux import nft
-from knarr.linux.netlink import Request
+1. Add the new objects. No packet reaches them yet.
+2. Replace the rules of the base chains. This step is atomic, and puts the whole update into effect.
+3. Delete the objects that are no longer used, including those of an earlier process.
+
+A packet thus sees either the old rules or the new ones, even if the update is too large for one transaction.
+"""
+
+import string
+from collections.abc import Callable, Hashable, Iterable
+
+from knarr.linux import nft, nft_batches
+from knarr.linux.netlink import Netlink, NetlinkError, Request, parse_attrs, text
 from knarr.network.ranges import Ranges
 
 PRIORITY_FILTER = 0
+ADDRESSES = "addresses"
+"""The prefix of the names of address sets. All other sets are verdict maps."""
 
 Rule = Iterable[bytes]
 """An nftables rule, as a sequence of encoded expressions."""
 
 
 class Table:
-    """Collects the netlink requests that build an nftables table. Identical sets and chains are created only once."""
+    """One nftables table. The function that :meth:`write` calls describes its content with the other methods."""
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
-        self._name = name
+        self.name = name
         self._family = family
-        self._requests: list[Request] = []
-        self._numbers: dict[str, int] = {}  # ids of sets and maps within the transaction
-        self._sets: dict[Ranges, str] = {}
-        self._chains: dict[Hashable, str] = {}
+        self.forget()
 
-    def replacement(self) -> list[Request]:
-        """Return the transaction that creates the table, or replaces its whole content."""
-        fresh = [nft.add_table(self._name), nft.delete_table(self._name), nft.add_table(self._name)]
-        return nft.transaction(nft.in_family(self._family, request) for request in (*fresh, *self._requests))
+    def forget(self) -> None:
+        """Record that the table's content is unknown, so that the next update writes all of it."""
+        self._number = 0
+        self._names: dict[Hashable, str] = {}  # by content
+        self._sets: set[str] = set()
+        self._chains: dict[str, set[str]] = {}  # each with the sets that its rules use
+        self._base: list[Request] | None = None
+        self._used: set[str] = set()
+        self._additions: list[Request] = []
+        self._new_base: list[Request] = []
+
+    def write(self, kernel: Netlink, describe: Callable[[Table], None]) -> bool:
+        """Update the table to what ``describe`` declares. Return whether it has changed. Raises NetlinkError."""
+        was_known = self._base is not None
+        try:
+            if not was_known:
+                self._read(kernel)
+            describe(self)
+            return self._commit(kernel)
+        except NetlinkError:
+            self.forget()
+            if was_known:  # another program may have changed the table
+                return self.write(kernel, describe)
+            raise
+
+    def _read(self, kernel: Netlink) -> None:
+        """Find the objects that are already in the table, so that they are deleted and their names are not reused."""
+        # Attribute 1 is the table's name. A set has its name in 2. A chain has its name in 3, and its hook in 4.
+        for kind in (nft.GETSET, nft.GETCHAIN):
+            for message in kernel.request(nft.dump(kind, self._family)):
+                attributes = parse_attrs(message.payload[4:])
+                if text(attributes[1]) != self.name:
+                    continue
+                if kind == nft.GETSET:
+                    self._sets.add(text(attributes[2]))
+                elif 4 not in attributes:
+                    self._chains[text(attributes[3])] = set()
+        self._number = max(map(_number_of, (*self._sets, *self._chains)), default=0)
+        self._additions.append(nft.add_table(self.name))
+
+    def _commit(self, kernel: Netlink) -> bool:
+        old_sets = self._sets - self._used
+        old_chains = self._chains.keys() - self._used
+        groups = [[request] for request in self._additions]
+        is_changed = self._new_base != self._base
+        if is_changed:
+            groups.append(self._new_base)
+        # Maps refer to chains, and chains to address sets. Older kernels release a map's chains only if it is flushed.
+        groups += [[nft.flush_set(self.name, name)] for name in old_sets if not name.startswith(ADDRESSES)]
+        groups += [[nft.delete_chain(self.name, name)] for name in old_chains]
+        groups += [[nft.delete_set(self.name, name)] for name in old_sets]
+        nft_batches.commit(kernel, ([nft.in_family(self._family, request) for request in group] for group in groups))
+        self._names = {content: name for content, name in self._names.items() if name in self._used}
+        self._sets -= old_sets
+        for name in old_chains:
+            del self._chains[name]
+        self._base = self._new_base
+        self._used = set()
+        self._additions = []
+        self._new_base = []
+        return is_changed
 
     def match(self, end: str, addresses: Ranges) -> list[bytes]:
         """Return expressions that match a packet whose "source" or "destination" (``end``) is in ``addresses``."""
-        name = self._sets.get(addresses)
-        if name is None:
-            name = self._sets[addresses] = f"addresses{len(self._sets) + 1}"
-            self._requests.append(nft.add_address_set(self._name, name, self._number(name)))
-            self._requests += nft.add_ranges(self._name, name, addresses)
-        return nft.match_address(end, name, self._numbers[name])
+        name = self._name_for(ADDRESSES, addresses)
+        if name not in self._sets:
+            self._sets.add(name)
+            self._additions.append(nft.add_address_set(self.name, name, _number_of(name)))
+            self._additions += nft.add_ranges(self.name, name, addresses)
+        return nft.match_address(end, name, _number_of(name))
 
-    def jump(self, name: str, key: tuple[int, ...], loads: Iterable[bytes], chains: dict[bytes, str]) -> list[bytes]:
-        """Create the verdict map ``name`` from ``chains``, and return expressions that jump to a packet's chain.
+    def jump(self, kind: str, key: tuple[int, ...], loads: Iterable[bytes], chains: dict[bytes, str]) -> list[bytes]:
+        """Declare a verdict map with the entries ``chains``, and return expressions that jump to a packet's chain.
 
         ``loads`` are the expressions that read the lookup key from the packet, and ``key`` lists its data types.
         """
-        self._requests.append(nft.add_verdict_map(self._name, name, self._number(name), key))
-        self._requests += nft.add_verdicts(self._name, name, chains)
-        return [*loads, nft.lookup_chain(name, self._numbers[name], nft.R0)]
+        name = self._name_for(kind, frozenset(chains.items()))
+        if name not in self._sets:
+            self._sets.add(name)
+            self._additions.append(nft.add_verdict_map(self.name, name, _number_of(name), key))
+            self._additions += nft.add_verdicts(self.name, name, chains)
+        return [*loads, nft.lookup_chain(name, _number_of(name), nft.R0)]
 
     def chain(self, kind: str, content: Hashable, rules: Iterable[Rule]) -> str:
-        """Create a chain with ``rules`` and return its name. Chains are reused for equal ``kind`` and ``content``."""
-        if (kind, content) not in self._chains:
-            name = self._chains[kind, content] = f"{kind}{len(self._chains) + 1}"
-            added = [nft.add_rule(self._name, name, *rule) for rule in rules]
-            self._requests += [nft.add_chain(self._name, name), *added]
-        return self._chains[kind, content]
+        """Declare a chain and return its name. ``content`` must determine ``rules``, which are read only once."""
+        name = self._name_for(kind, content)
+        if name not in self._chains:
+            used, self._used = self._used, set()
+            added = [nft.add_rule(self.name, name, *rule) for rule in rules]
+            self._additions += [nft.add_chain(self.name, name), *added]
+            self._chains[name], self._used = self._used, used
+        self._used |= self._chains[name]
+        return name
 
     def base_chain(self, name: str, hook: int, rules: Iterable[Rule]) -> None:
-        """Create a chain that every packet at ``hook`` enters."""
-        added = [nft.add_rule(self._name, name, *rule) for rule in rules]
-        self._requests += [nft.add_base_chain(self._name, name, "filter", hook, PRIORITY_FILTER), *added]
+        """Declare a chain that every packet at ``hook`` enters."""
+        self._new_base.append(nft.add_base_chain(self.name, name, "filter", hook, PRIORITY_FILTER))
+        self._new_base.append(nft.flush_chain(self.name, name))
+        self._new_base += [nft.add_rule(self.name, name, *rule) for rule in rules]
 
-    def _number(self, name: str) -> int:
-        return self._numbers.setdefault(name, len(self._numbers) + 1)
+    def _name_for(self, kind: str, content: Hashable) -> str:
+        name = self._names.get((kind, content))
+        if name is None:
+            self._number += 1
+            name = self._names[kind, content] = f"{kind}{self._number}"
+        self._used.add(name)
+        return name
+
+
+def _number_of(name: str) -> int:
+    """Return the number at the end of an object's name, or 0. It also serves as a set's ID within a transaction."""
+    return int(name.removeprefix(name.rstrip(string.digits)) or 0)

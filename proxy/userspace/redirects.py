@@ -30,7 +30,7 @@ from ipaddress import ip_address, ip_network
 from typing import NamedTuple, Self
 
 from knarr.concurrency.tasks import TaskGroup
-from knarr.linux import conntrack, nft
+from knarr.linux import conntrack, nft, nft_batches
 from knarr.linux import redirects as table
 from knarr.linux.firewall import kernel
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
@@ -314,7 +314,7 @@ class Redirects:
 
     def _send(self, requests: list[Request]) -> None:
         if self._socket is not None:
-            self._socket.request(*nft.transaction(requests))
+            nft_batches.commit_each(self._socket, requests)
 
 
 def _format_error(err: NetlinkError) -> str:

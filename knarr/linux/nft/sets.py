@@ -16,6 +16,7 @@ from knarr.linux.netlink import (
 from knarr.linux.nft.tables import request
 from knarr.linux.nft.values import (
     ADDRESS_MAX,
+    DELSET,
     DELSETELEM,
     END_OF_RANGE,
     GETSETELEM,
@@ -85,6 +86,16 @@ def delete_values(table: str, name: str, keys: Iterable[bytes]) -> list[Request]
     ]
 
 
+def flush_set(table: str, name: str) -> Request:
+    """Delete all entries of a map or a set."""
+    return request(DELSETELEM, 0, attr(1, table) + attr(2, name), f"flush nftables set {name}")
+
+
+def delete_set(table: str, name: str) -> Request:
+    """Delete a map or a set. Fails with EBUSY while a rule uses it."""
+    return request(DELSET, 0, attr(1, table) + attr(2, name), f"delete nftables set {name}")
+
+
 def dump_elements(table: str, name: str) -> Request:
     """List the entries of a set."""
     body = attr(1, table) + attr(2, name)
@@ -111,11 +122,6 @@ def _parse_entries(messages: Iterable[Message]) -> Iterator[dict[int, bytes]]:
             length = int.from_bytes(encoded[:2], sys.byteorder)
             yield parse_attrs(encoded[4:length])
             encoded = encoded[(length + 3) & ~3 :]
-
-
-def add_elements(table: str, name: str, elements: dict[bytes, bytes], what: str) -> Request:
-    """Add entries to a map. If one of the keys exists, the whole transaction fails with EEXIST."""
-    return request(NEWSETELEM, NLM_F_CREATE | NLM_F_EXCL, _elements(table, name, elements), what)
 
 
 def add_verdicts(table: str, name: str, chains: dict[bytes, str]) -> list[Request]:

@@ -46,6 +46,8 @@ def request(
 
 def in_family(family: int, message: Request) -> Request:
     """Return a copy of an nftables request, with its address family changed from the default ``inet`` to ``family``."""
+    if message.body[0] == family:
+        return message
     return replace(message, body=bytes([family]) + message.body[1:])
 
 
@@ -136,6 +138,11 @@ def delete_rule(family: int, table: str, chain: str, handle: int) -> Request:
 def dump(message: int, family: int = NFPROTO_ANY, table: str = "") -> Request:
     """List all tables (GETTABLE), all chains (GETCHAIN) or the rules of one ``table`` (GETRULE)."""
     return request(message, NLM_F_DUMP, attr(1, table) if table else b"", "list the packet filter", family=family)
+
+
+def flush_chain(table: str, name: str) -> Request:
+    """Delete all rules of a chain."""
+    return request(DELRULE, 0, attr(1, table) + attr(2, name), f"flush nftables chain {name}")
 
 
 def delete_chain(table: str, name: str) -> Request:

@@ -13,10 +13,12 @@ import pytest
 from knarr.control.api.networking.isolation import isolate
 from knarr.linux import bridges
 from knarr.linux.bridges import list_bridges
+from knarr.linux.netlink import Netlink
 from knarr.protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
 from knarr.proxy.policy.packetfilter import PacketFilter
+from knarr.proxy.policy.ruleset import Closed
 
 pytestmark = pytest.mark.root
 
@@ -122,6 +124,45 @@ def test_policies_are_restored_after_a_ruleset_flush(ns: Any) -> None:
     assert packet_filter.forget()
     ns.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
     assert ns.run("nft", "list", "ruleset") == written != ""
+
+
+def test_rules_that_exceed_the_send_buffer_hold_throughout_an_update_and_replace_those_of_an_earlier_proxy(
+    network: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, client, server = network.values()
+    isolation = isolation_for(deny("server", "Ingress"))
+    node.call(PacketFilter(*TABLES).keep, isolation, [Closed("10.96.9.9", "TCP", 80, ((1, 1),))])
+    send = Netlink.request
+    sizes = []
+
+    def send_and_probe(kernel: Netlink, *requests: Any) -> Any:
+        responses = send(kernel, *requests)
+        sizes.append(sum(len(request.body) for request in requests))
+        assert not connects(client, "server", 0.02)
+        return responses
+
+    monkeypatch.setattr(Netlink, "make_room", lambda _kernel, _size: 8192)
+    monkeypatch.setattr(Netlink, "request", send_and_probe)
+    packet_filter = PacketFilter(*TABLES)
+    closed = [Closed(f"10.96.0.{number}", "TCP", 80, ((number, number),)) for number in range(2, 60)]
+    with server.listen(ADDRESSES["server"], 7):
+        assert node.call(packet_filter.keep, isolation, closed)
+        assert max(sizes) < 8192 < sum(sizes) / 2
+        assert node.call(packet_filter.keep, isolation, closed[:1])
+    rules = node.run("nft", "list", "ruleset")
+    assert (rules.count("chain service"), rules.count("set addresses"), rules.count("\tmap ")) == (1, 2, 4)
+    assert "10.96.0.2 " in rules and "10.96.9.9" not in rules
+
+
+def test_large_tables_are_written_in_a_user_namespace() -> None:
+    program = """if True:
+        from knarr.control.api.networking.isolation import isolate
+        from knarr.proxy.policy.packetfilter import PacketFilter
+        from knarr.proxy.policy.ruleset import Closed
+        closed = [Closed("10.96.0.9", "TCP", port, ((port, port),)) for port in range(1, 1101)]
+        assert PacketFilter("a", "b").keep(isolate([], [], [], []), closed)
+    """
+    subprocess.run(["unshare", "-Urn", sys.executable, "-c", program], check=True)
 
 
 def test_policies_apply_within_the_pods_bridge_and_within_no_other(ns: Any) -> None:

@@ -47,6 +47,7 @@ class ReadableTable(Table):
     """Returns its chains, in which sets and maps stand for themselves."""
 
     def __init__(self, name: str) -> None:
+        self.name = name
         self.chains: dict[str, list[list[object]]] = {}
 
     def match(self, end, addresses):
@@ -62,16 +63,14 @@ class ReadableTable(Table):
     def base_chain(self, name, hook, rules):
         self.chains[name] = rules
 
-    def replacement(self):
-        return self.chains
 
-
-def test_the_packets_of_an_isolated_pod_are_dropped_unless_an_opening_matches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ruleset, "Table", ReadableTable)
+def test_the_packets_of_an_isolated_pod_are_dropped_unless_an_opening_matches() -> None:
     peers = ranges.addresses([ELSEWHERE])
     hosts = ranges.addresses([NODE])
     isolation = Isolation({1: 0}, {2: 1}, ((Opening(peers, "TCP", 80, 81),), (Opening(peers),)), hosts)
-    chains = ruleset.replace_table("t", isolation, [Closed(ANY, "TCP", 30080, peers)])
+    table = ReadableTable("t")
+    ruleset.describe_table(table, isolation, [Closed(ANY, "TCP", 30080, peers)])
+    chains = table.chains
     drop, accept, proceed = ([nft.verdict(code)] for code in (nft.DROP, nft.ACCEPT, nft.RETURN))
     assert chains["ingress"] == [[*nft.match_protocol(6), *nft.match_ports(80, 81), ("source", peers), *proceed], drop]
     assert chains["egress"] == [[("destination", peers), *proceed], drop]
