@@ -483,4 +483,4 @@ async def _wait_within_grace(events: list[asyncio.Event], grace_s: int) -> int:
 
 def _has_foreign_owners(volume: id_sharing.SharedVolume) -> bool:
     """Return whether a volume has emulated owners from a time with ptrace, which the runtime must make real."""
-    return volume.is_owned and not layer_format().emulates_owners and owner_records.is_volume(volume.path)
+    return volume.is_owned and layer_format().has_real_owners and owner_records.is_volume(volume.path)

@@ -39,6 +39,7 @@ from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
 from knarr.linux.directories import remove_tree
+from knarr.linux.layer_formats import layer_format
 from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -205,7 +206,7 @@ class _Run:
         document["cgroup"] = spec.cgroup_spec(self._runtime.cgroups.create(cgroup, limits))
         document["process"]["apparmor"] = await self._runtime.apparmor.default()
         if self._runtime.emulates_ids:
-            await in_thread(emulation.add_to, document, self._runtime.state)
+            await in_thread(emulation.add_to, document, self._runtime.state, layer_format().has_real_owners)
         write_spec(self.home, document)
         exited = self._exits[name] = asyncio.get_running_loop().create_future()
         try:

@@ -124,7 +124,9 @@ async def _create(
             os.chown(home / name, ids["uid"], ids["gid"])
         if PRIVILEGES.is_confined:
             lower = await in_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
-    kept = mapping.Mapping() if ids else await mapping.assign(runtime, container_id, config, user, tables, lower)
+    kept = (
+        mapping.Mapping() if ids else await mapping.assign(runtime, sandbox, container_id, config, user, tables, lower)
+    )
     if kept.is_swapped:
         os.chown(home / "upper", *kept.ids)
         lower = [await _swap_layer(runtime, layer, IdSwap(*kept.ids)) for layer in lower]
@@ -167,7 +169,7 @@ async def _create(
     if donor := ipc_donor(runtime, pod):
         document["shm"] = str(runtime.sandbox_state(donor.record.id) / SHARED / SHM)
     if runtime.emulates_ids:
-        await in_thread(emulation.add_to, document, runtime.state)
+        await in_thread(emulation.add_to, document, runtime.state, mapping.gives_real_owners(sandbox))
     if (
         document["pid"] == "target"
         and (target := runtime.container(document["target"]).record).sandbox_id != sandbox.record.id

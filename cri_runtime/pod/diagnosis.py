@@ -19,7 +19,7 @@ from knarr.cri_runtime.pod import confined_programs, file_errors
 from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
 from knarr.cri_runtime.shim.init import candidate_paths
 from knarr.cri_runtime.shim.spec import Mount, Spec
-from knarr.cri_runtime.syscalls.files import RECORDED
+from knarr.cri_runtime.syscalls.files import OWNED, RECORDED
 from knarr.linux import host_profiles, owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap
@@ -193,20 +193,20 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
     owner = IdSwap(*spec.get("swapped_ids", ()))(info.st_uid, info.st_gid)
     if record and not record.is_open:
         owner = record.owner
-    elif PRIVILEGES.has_one_id and not info.st_uid and (record or not _is_recorded(spec, path)):
+    elif PRIVILEGES.has_one_id and not info.st_uid and (record or not _has_owners(spec, path)):
         owner = spec["process"]["uid"], spec["process"]["gid"]
     return os.stat_result((*info[: stat.ST_UID], *owner, *info[stat.ST_SIZE :]))
 
 
-def _is_recorded(spec: Spec, path: str) -> bool:
-    """Return whether ``path`` is on a mount of the kind ``RECORDED``, such as the container's root file system.
+def _has_owners(spec: Spec, path: str) -> bool:
+    """Return whether ``path`` is in the container's root file system, or on another mount that keeps all owners.
 
-    On such a mount, a file without an emulated owner belongs to root. On other mounts, that file would appear to belong
-    to the user who accesses it.
+    On such a mount, a file of root that has no emulated owner belongs to root. On other mounts, that file would appear
+    to belong to the user who accesses it.
     """
     kinds = spec["emulation"]["mounts"] if "emulation" in spec else {}
     targets = [target for target in kinds if f"{path}/".startswith(f"{target.rstrip('/')}/")]
-    return bool(targets) and kinds[max(targets, key=len)] == RECORDED
+    return bool(targets) and kinds[max(targets, key=len)] in (RECORDED, OWNED)
 
 
 def _exists(spec: Spec, path: str) -> bool:

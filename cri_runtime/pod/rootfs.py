@@ -2,16 +2,17 @@
 
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from knarr.cri_runtime.pod.isolation import isolation
-from knarr.linux import owner_records
+from knarr.linux import owner_records, real_owners
 from knarr.linux.compat import open_directory
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
 from knarr.linux.layer_formats import layer_format
+from knarr.linux.owner_records import ROOT, Record, fd_path
 from knarr.linux.paths import Held, openat2
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
@@ -72,27 +73,36 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
         info = os.fstat(source)
         # The volume may be on a file system that refuses chown, such as NFS.
         copy_tree(Path(), copy, Keep(needs_owners=False, xattrs=is_portable_xattr, special_files=True), source)
+        os.chown(volume, info.st_uid, info.st_gid)
+        volume.chmod(stat.S_IMODE(info.st_mode))
         if layer_format().emulates_owners and owner_records.is_volume(volume):
-            _copy_records(source, copy)
-            # The final "/." is needed if ``volume`` is a link in /proc.
-            _copy_record(".", source, f"{volume}/.")
+            _copy_owners(source, copy, volume, _store_owner)
+        elif layer_format().emulates_owners and layer_format().has_real_owners:
+            _copy_owners(source, copy, volume, _make_owner_real)
     sync_tree(volume)
-    os.chown(volume, info.st_uid, info.st_gid)
-    volume.chmod(stat.S_IMODE(info.st_mode))
     copy.rename(volume / COMPLETE_COPY)
 
 
-def _copy_records(source: int, copy: Path) -> None:
-    """Copy the emulated owner of each file in the image directory ``source`` to its ``copy`` in a volume.
+def _copy_owners(source: int, copy: Path, volume: Path, apply: Callable[[str, int | None, Record], None]) -> None:
+    """Apply the emulated owner of each file in the image directory ``source`` to its ``copy``, and then to the volume.
 
-    If a file has no emulated owner, root is stored as the owner of its copy. This is necessary because root is the
-    default owner in an image, but not in a volume.
+    If a file has no emulated owner, root is applied. This is necessary because root is the default owner in an image,
+    but not in a volume with emulated owners.
     """
     with Tree(Path(), source) as original, Tree(copy) as tree:
         for rel, _, parent in walk(tree):
-            _copy_record(rel[-1], original.cached_fd(rel[:-1]), rel[-1], parent)
+            apply(rel[-1], parent, owner_records.record_of(rel[-1], original.cached_fd(rel[:-1])) or Record(ROOT))
+    # The final "/." is needed if ``volume`` is a link in /proc.
+    apply(f"{volume}/.", None, owner_records.record_of(".", source) or Record(ROOT))
 
 
-def _copy_record(name: str, directory: int, target: str, target_directory: int | None = None) -> None:
-    record = owner_records.record_of(name, directory) or owner_records.Record(owner_records.ROOT)
-    layer_format().record_owner(target, record.owner, target_directory, record.mode)
+def _store_owner(name: str, directory: int | None, record: Record) -> None:
+    layer_format().record_owner(name, record.owner, directory, record.mode)
+
+
+def _make_owner_real(name: str, directory: int | None, record: Record) -> None:
+    with Held(os.open(name, O_PATH | os.O_NOFOLLOW, dir_fd=directory)) as fd:
+        mode = record.mode_of(os.fstat(fd).st_mode)
+        real_owners.give_new(fd_path(fd), record.owner, mode)
+        if record.mode is not None:
+            Path(fd_path(fd)).chmod(stat.S_IMODE(mode))

@@ -14,7 +14,7 @@ from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
 from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
 from knarr.cri_runtime.ptrace_isolation.watches import Watches
 from knarr.cri_runtime.syscalls import memory
-from knarr.cri_runtime.syscalls.files import PROC
+from knarr.cri_runtime.syscalls.files import OWNED, PROC
 from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
 from knarr.cri_runtime.syscalls.handlers.status import IN_DONT_FOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import require
@@ -62,8 +62,8 @@ class UnionFiles:
         self._paths.note_if_deep(file.node, file.st)
         if is_regular:
             if flags & _WRITING:
-                # The kernel would clear the file's capabilities at the first write, which the tracer does not see.
-                file.drop_capabilities()
+                # The kernel would clear the file's privileges at the first write, which the tracer does not see.
+                file.drop_privileges()
                 _expect_writes(file)
             elif file.kind == PROC and (text := self._views.read(file)) is not None:
                 return open_text(text, flags)
@@ -159,10 +159,11 @@ class UnionFiles:
 
     def use_xattr(self, file: LayerFile, call: str, name: bytes, args: tuple[int, ...]) -> Steps:
         # ACLs are refused, because an ACL would change the file's mode on disk, and cannot refer to emulated users.
-        require(not (name.startswith(b"system.posix_acl_") and file.keeps_owner), errno.ENOTSUP)
+        require(not (name.startswith(b"system.posix_acl_") and file.keeps_owner and file.kind != OWNED), errno.ENOTSUP)
         if call != "getxattr":
             file = file.writable()
-        if name == b"security.capability" and file.keeps_owner:
+        # Only a file of the host can have real capabilities, because the container may not set them.
+        if name == b"security.capability" and file.keeps_owner and name.decode() not in os.listxattr(file.path):
             name = layer_format().capability_xattr.encode()
         return self.forward(file.thread, f"l{call}" if stat.S_ISLNK(file.mode) else call, file, name, *args)
 

@@ -6,14 +6,14 @@ import stat
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
-from knarr.cri_runtime.ptrace_isolation import long_paths
+from knarr.cri_runtime.ptrace_isolation import confinement, long_paths
 from knarr.cri_runtime.ptrace_isolation.overlaps import Overlaps
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED, File, Place
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import FILE_SYSTEM, Credentials, require
-from knarr.cri_runtime.syscalls.model.permissions import SEARCHES_ALL
+from knarr.cri_runtime.syscalls.model.permissions import FSETID, SEARCHES_ALL
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
 from knarr.linux import owner_records
@@ -429,10 +429,18 @@ class LayerFile(File):
         file._record, file.mode = self._record, self.mode
         return file
 
-    def drop_capabilities(self) -> None:
-        if stat.S_ISREG(self.mode):
-            with suppress(OSError):  # the file has no capabilities
-                os.removexattr(self.path, layer_format().capability_xattr)
+    def open_inside(self, new: bytes | None) -> int:
+        return confinement.open_inside(self.node.mount, new or self.node.host, None if new else self.st)
+
+    def drop_privileges(self) -> None:
+        if not stat.S_ISREG(self.mode):
+            return
+        with suppress(OSError):  # the file has no capabilities
+            os.removexattr(self.path, layer_format().capability_xattr)
+        # On a node with real owners, the kernel keeps these bits, because the container really has CAP_FSETID.
+        cleared = self.mode & (stat.S_ISUID | (stat.S_ISGID if self.mode & stat.S_IXGRP else 0))
+        if cleared and layer_format().has_real_owners and not self.who.effective & FSETID:
+            os.chmod(self.path, stat.S_IMODE(self.st.st_mode) & ~cleared)
 
     def note_entered(self) -> None:
         self.thread.directories.working_mount = self.node.mount.target
@@ -444,7 +452,7 @@ class LayerFile(File):
             self._paths.note_if_deep(self.node, os.fstat(fd))
 
     def mode_on_disk(self, mode: int) -> int:
-        return owner_records.usable_mode(mode) if self.keeps_owner else mode
+        return owner_records.usable_mode(mode) if self.node.mount.has_records else mode
 
     def masked(self, mode: int) -> int:
         return mode & ~self.thread.directories.umask

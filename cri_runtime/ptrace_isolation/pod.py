@@ -18,8 +18,9 @@ from knarr.cri_runtime.shim.failures import Failure, Steps
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.pod_setup import make_shm, name_of
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM, SPARE, Supervisor
-from knarr.linux import compat, procfs
+from knarr.linux import compat, procfs, real_owners
 from knarr.linux import constants as linux
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.paths import Held
 from knarr.network.loopback import addresses
 from knarr.network.loopback.addresses import NEEDS_NAMESPACES
@@ -31,10 +32,12 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.spawn import HostNamespaces, SharedPidNamespace
     from knarr.cri_runtime.shim.spec import Spec
 
-_KEPT_CAPABILITIES = 0b1010
-"""The bit mask of the capabilities that the supervisor keeps: CAP_DAC_OVERRIDE and CAP_FOWNER.
+_KEPT_CAPABILITIES = real_owners.DAC_OVERRIDE | real_owners.FOWNER
+"""The capabilities that root's supervisor keeps, so that a container can use files that belong to other users."""
+_FOR_REAL_OWNERS = real_owners.CHOWN | real_owners.FSETID
+"""The further capabilities with which a tracer gives files to other users, and sets the setgid bit for their groups.
 
-If knarr runs as root, these capabilities let a container use bind mounts that belong to other users.
+A container's processes keep them too, because they could otherwise not open the tracer's descriptors in /proc.
 """
 
 
@@ -57,7 +60,8 @@ class TracedSupervisor(Supervisor):
     def make_namespaces(self, kind: Message, step: Steps) -> None:
         this.set_name(SPARE)
         this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
-        kept = int(procfs.status("self")["CapPrm"], 16) & _KEPT_CAPABILITIES
+        wanted = _KEPT_CAPABILITIES | (_FOR_REAL_OWNERS if layer_format().has_real_owners else 0)
+        kept = int(procfs.status("self")["CapPrm"], 16) & wanted
         this.set_capabilities(kept, kept, 0)
         if kind["userns"] or kind["pid"] == "pod":
             feature = "a pod with its own users" if kind["userns"] else "shareProcessNamespace"

@@ -13,15 +13,17 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from knarr.cri_runtime.ptrace_isolation.confinement import open_inside
 from knarr.cri_runtime.ptrace_isolation.directory_cache import announce_change
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, copy_file
-from knarr.cri_runtime.syscalls.files import SHARED, VOLUME
+from knarr.cri_runtime.syscalls.files import OWNED, SHARED, VOLUME
 from knarr.cri_runtime.syscalls.model.credentials import require
-from knarr.linux import owner_records
+from knarr.linux import owner_records, real_owners
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
-from knarr.linux.owner_records import read_link
+from knarr.linux.layer_formats import layer_format
+from knarr.linux.owner_records import fd_path, read_link
 from knarr.linux.paths import Held
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
@@ -69,8 +71,12 @@ def _union_of(layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]]) -
         lowers = tuple(map(os.fsencode, layout.lower_dirs))
         union = Union(Mount(b"", os.fsencode(layout.upper_dir), lowers, workspace=Workspace(bytes(scratch), True)))
         for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
-            kind = VOLUME if owner_records.is_volume(source) else SHARED
-            union.mount(Mount(os.fsencode(target), os.fsencode(source), kind=kind, is_readonly=is_readonly))
+            kind = VOLUME if owner_records.is_volume(source) else OWNED if layer_format().has_real_owners else SHARED
+            mount = Mount(
+                os.fsencode(target), os.path.realpath(os.fsencode(source)), kind=kind, is_readonly=is_readonly
+            )
+            mount.source = mount.upper
+            union.mount(mount)
         yield union, scratch
     finally:
         announce_change(layout.upper_dir)
@@ -128,6 +134,8 @@ class _Tree:
             copy_file(node.host, host, node.st)
             if kind == stat.S_IFDIR:
                 os.chmod(host, 0o700)
+            if node.mount.kind == OWNED:
+                _record_real_owner(host, node.st)
         return
 
     def finish(self) -> None:
@@ -137,6 +145,12 @@ class _Tree:
             if is_plain and not os.path.samestat(os.lstat(host), node.st):
                 os.utime(host, ns=(node.st.st_atime_ns, node.st.st_mtime_ns))
                 os.chmod(host, stat.S_IMODE(node.st.st_mode))
+
+
+def _record_real_owner(copy: bytes, original: os.stat_result) -> None:
+    """Store the real owner of a file in its copy, because the temporary tree has the format of a layer."""
+    if original.st_uid or not owner_records.record_of(os.fsdecode(copy)):
+        layer_format().record_owner(os.fsdecode(copy), (original.st_uid, original.st_gid))
 
 
 def _merge(union: Union, source: bytes, directory: Node, staged: dict[bytes, Node]) -> None:
@@ -172,6 +186,9 @@ def _merge_directory(
     if record:
         target = os.fsdecode(union.writable(directory).upper)
         has_records = directory.mount.has_records
+        if directory.mount.kind == OWNED:
+            with Held(open_inside(directory.mount, directory.upper, directory.st)) as fd:
+                real_owners.give_new(fd_path(fd), record.owner, st.st_mode)
         os.chmod(target, stat.S_IMODE(st.st_mode if has_records else record.mode_of(st.st_mode)))
         os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns))
         if has_records:
@@ -181,15 +198,24 @@ def _merge_directory(
 def _replace_file(union: Union, host: bytes, parent: Node, name: bytes, old: Node | None) -> None:
     require(not (old and stat.S_ISDIR(old.st.st_mode)), errno.EISDIR)
     require(not (old and old.path in union.mounts), errno.EBUSY)
-    if not parent.mount.has_records:
-        with Held(os.open(host, O_PATH | os.O_NOFOLLOW)) as fd:
-            owner_records.remove(owner_records.fd_path(fd), os.fstat(fd))
     target = union.writable(parent).upper + b"/" + name
+    is_real = parent.mount.kind == OWNED
+    with Held(os.open(host, O_PATH | os.O_NOFOLLOW)) as fd:
+        record = real_owners.read(fd_path(fd), st := os.fstat(fd))
+        mode = record.mode_of(st.st_mode)
+        if is_real:
+            real_owners.give_new(fd_path(fd), record.owner, mode)
+        elif not parent.mount.has_records:
+            owner_records.remove(fd_path(fd), st)
     try:
         os.rename(host, target)  # this also replaces a whiteout
     except OSError as err:
         if err.errno != errno.EXDEV:
             raise
         with Workspace(parent.upper, False).scratch() as copy:
-            copy_file(host, copy, os.lstat(host))
+            # The copy belongs to root at first, so it must not be a setuid program yet.
+            copy_file(host, copy, os.lstat(host), bits=0o1777 if is_real else 0o7777)
+            if is_real:
+                with Held(open_inside(parent.mount, copy)) as fd:
+                    real_owners.give_new(fd_path(fd), record.owner, mode)
             os.rename(copy, target)

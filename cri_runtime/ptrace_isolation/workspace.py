@@ -85,10 +85,11 @@ def discard(path: bytes) -> None:
         os.rmdir(path)
 
 
-def copy_file(source: bytes, target: bytes, st: os.stat_result, is_emptied: bool = False) -> None:
+def copy_file(source: bytes, target: bytes, st: os.stat_result, is_emptied: bool = False, bits: int = 0o7777) -> None:
     """Copy a file of any type with its attributes. For a directory, the copy is empty.
 
-    If ``is_emptied`` is true, the copy of a regular file looks as if it had just been truncated to no data.
+    If ``is_emptied`` is true, the copy of a regular file looks as if it had just been truncated to no data. Only
+    the ``bits`` of the mode are copied.
     """
     if stat.S_ISLNK(st.st_mode):
         os.symlink(owner_records.read_link(source), target)
@@ -104,6 +105,6 @@ def copy_file(source: bytes, target: bytes, st: os.stat_result, is_emptied: bool
         for name in os.listxattr(source):
             if name.startswith("user.") and name != layer_format().opaque_xattr:
                 os.setxattr(target, name, os.getxattr(source, name))
-        os.chmod(target, stat.S_IMODE(st.st_mode))
+        os.chmod(target, st.st_mode & bits)
     modified_ns = os.lstat(target).st_mtime_ns if is_emptied else st.st_mtime_ns
     os.utime(target, ns=(st.st_atime_ns, modified_ns), follow_symlinks=False)

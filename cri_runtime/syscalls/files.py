@@ -3,14 +3,16 @@
 import errno
 import os
 import stat
+from contextlib import suppress
 from itertools import pairwise
 
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, Credentials, require
 from knarr.cri_runtime.syscalls.peers import Identity
-from knarr.linux import owner_records
+from knarr.linux import owner_records, real_owners
 from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import ROOT, Owner, Record
+from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,6 +43,11 @@ VOLUME = "volume"
 A file that has no stored owner appears to belong to whichever user accesses it. Such a file was written from outside
 the containers, or by knarr 0.8.
 """
+OWNED = "owned"
+"""The kind of mount in which files have real owners, so that the host sees the same ones as the container.
+
+It is used for volumes and bind mounts, if root runs a node without namespaces (see ``knarr/linux/real_owners.py``).
+"""
 SHARED = "shared"
 """The kind of mount that stores no owners, so that every file appears to belong to the user who accesses it.
 
@@ -68,11 +75,12 @@ class File:
 
     @property
     def keeps_owner(self) -> bool:
-        """Whether an emulated owner may be stored for this file.
+        """Whether the container can give this file an owner, either a real or an emulated one.
 
         For example, this is false in /proc and in bind mounts of the host user's own files.
         """
-        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == layer_format().root_on_disk[0]
+        kind = self.kind
+        return kind == OWNED or (kind in (RECORDED, VOLUME) and self.st.st_uid == layer_format().root_on_disk[0])
 
     @property
     def record(self) -> Record:
@@ -93,9 +101,19 @@ class File:
         record = self.record
         return self.who.file_ids if record.is_open else record.owner
 
+    @property
+    def acl(self) -> bytes:
+        """The file's access control list, or empty bytes. Only a file with a real owner can have one that counts."""
+        if self.kind == OWNED:
+            with suppress(OSError):  # the file has none
+                return os.getxattr(self.path, "system.posix_acl_access")
+        return b""
+
     def _read_record(self) -> Record:
         st = self.st
         kind = self.kind
+        if kind == OWNED:
+            return real_owners.read(self.path, st)
         # If the file belongs to another account on the host, leave the permission checks to the kernel.
         if st.st_uid != layer_format().root_on_disk[0]:
             return Record((st.st_uid, st.st_gid), is_open=True)
@@ -112,7 +130,12 @@ class File:
         return Record((uid, gid if st.st_gid == layer_format().root_on_disk[1] else st.st_gid), is_open=True)
 
     def set_owner(self, owner: Owner) -> None:
-        """Store the file's emulated owner."""
+        """Change the file's real owner, or store its emulated one."""
+        if self.kind == OWNED:
+            with Held(self.open_inside(None)) as fd:
+                real_owners.give(str(fd), owner)
+            self._record = Record(owner)
+            return
         self._record = Record(owner, mode=self._record.mode if self._record else None)
         owner_records.write(self.path, self.st, owner, mode=self._record.mode)
 
@@ -225,8 +248,15 @@ class File:
         """
         return self
 
-    def drop_capabilities(self) -> None:
-        """Remove the file's capabilities after a change, unless the kernel does that."""
+    def open_inside(self, new: bytes | None) -> int:
+        """Open this file with O_PATH, and check that the descriptor is inside the file's mount, which must be writable.
+
+        ``new`` is a path from :meth:`creating`, to open a new entry of this directory instead.
+        """
+        raise NotImplementedError
+
+    def drop_privileges(self) -> None:
+        """Remove the capabilities and the setuid and setgid bits that a change clears, unless the kernel does that."""
 
     def note_entered(self) -> None:
         """Record that this directory is becoming the thread's working directory."""

@@ -8,7 +8,7 @@ import os
 import stat
 from contextlib import suppress
 
-from knarr.linux import owner_records
+from knarr.linux import owner_records, real_owners
 from knarr.linux.constants import O_PATH
 from knarr.linux.owner_records import PREFIX, ROOT, Owner, fd_path
 from knarr.linux.paths import Held
@@ -33,6 +33,8 @@ class LayerFormat:
     """Whether overlayfs understands the whiteouts and opaque directories."""
     emulates_owners = False
     """Whether all files belong to one user on disk, and containers see their owner records instead."""
+    has_real_owners = True
+    """Whether the files in volumes and bind mounts get real owners, even if those in layers do not."""
     root_on_disk = ROOT
     """The user and group that the files of a container's root have on disk."""
     # A process that is not root can read only the layers of a rootless cluster.
@@ -84,7 +86,7 @@ class LayerFormat:
         chown(uid, gid)
 
     def chown(self, path: str | os.PathLike[str], uid: int = -1, gid: int = -1) -> None:
-        """Set the owner that containers see for a file that knarr has created. An ID of -1 stays unchanged.
+        """Set the owner that containers see for a file that knarr mounts into them. An ID of -1 stays unchanged.
 
         Call this even if root should own the file, because an emulated owner must be recorded. A real owner gets 0 in
         place of an ID that the node's user namespace does not map.
@@ -111,6 +113,7 @@ class RecordedOwners(LayerFormat):
     """The format of a node with a single user ID, which stores owners in records (see ``owner_records.py``)."""
 
     emulates_owners = True
+    has_real_owners = False
 
     def chown(self, path: str | os.PathLike[str], uid: int = -1, gid: int = -1) -> None:
         record = owner_records.read(file := os.fspath(path), st := os.stat(path))
@@ -155,12 +158,31 @@ class PlainFiles(RecordedOwners):
         super()._record(file, st, owner, mode)
 
 
+class PlainFilesOfRoot(PlainFiles):
+    """The format of a node without namespaces whose root may change owners. Only its layers have owner records."""
+
+    has_real_owners = True
+
+    def chown(self, path: str | os.PathLike[str], uid: int = -1, gid: int = -1) -> None:
+        if (uid, gid) != (-1, -1):
+            old_uid, old_gid = real_owners.read(file := os.fspath(path), os.stat(path)).owner
+            real_owners.give(file, (old_uid if uid == -1 else uid, old_gid if gid == -1 else gid))
+
+    def mark_volume(self, path: str | os.PathLike[str]) -> None:
+        pass
+
+
 _installed = RecordedOwners() if PRIVILEGES.has_one_id else LayerFormat()
 
 
 def layer_format() -> LayerFormat:
     """Return the format of this process's node."""
     return _installed
+
+
+def volume_format() -> LayerFormat:
+    """Return the format that converts the owners of the files in this node's volumes, when they are copied."""
+    return LayerFormat() if _installed.has_real_owners else _installed
 
 
 def install(chosen: LayerFormat) -> None:

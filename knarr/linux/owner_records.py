@@ -44,6 +44,8 @@ The limit keeps the encoded time before May 2446, which is the latest date that 
 _OPEN_MARK = b"+"
 NO_OWNER = b"*"
 """A placeholder value for the attribute ``user.knarr.owner``. It marks an ownerless directory as a volume."""
+CONVERTED = b"="
+"""Like :data:`NO_OWNER`, for a volume whose files already have real owners, but may still have their records."""
 
 
 class Record:

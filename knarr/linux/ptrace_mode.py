@@ -6,7 +6,7 @@
 import os
 
 from knarr.linux.privileges import PRIVILEGES, Privileges
-lazy from knarr.linux import layer_formats
+lazy from knarr.linux import layer_formats, real_owners
 
 PTRACE_VARIABLE = "KNARR_NODE_USES_PTRACE"
 """The environment variable that carries the choice. A cluster's supervisor keeps it when knarr is upgraded."""
@@ -19,4 +19,5 @@ def is_requested() -> bool:
 def enter() -> None:
     """Make this process act like one with a single user ID, and store layers as plain files."""
     vars(PRIVILEGES).update(vars(Privileges("0 0 1", "0 0 1", "deny")))
-    layer_formats.install(layer_formats.PlainFiles())
+    chosen = layer_formats.PlainFilesOfRoot if real_owners.are_possible() else layer_formats.PlainFiles
+    layer_formats.install(chosen())

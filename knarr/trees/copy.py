@@ -17,7 +17,7 @@ def copy_tree(source: Path, target: Path, keep: Keep, source_fd: int | None = No
     For ``is_live``, see :class:`.Reader`. Raises OSError.
     """
     target.mkdir(0o700)
-    reader = Reader(Keep(xattrs=keep.xattrs, special_files=keep.special_files), is_live)
+    reader = Reader(Keep(xattrs=keep.xattrs, is_volume=keep.is_volume, special_files=keep.special_files), is_live)
     with Tree(target) as tree, closing(reader.read_tree(source, ".", source_fd)) as entries:
         try:
             ParallelUnpacker(tree, keep, changes_top=True).unpack(entries)

@@ -22,6 +22,7 @@ from knarr.trees.unpack import Unpacker
 Batch = list[tuple[Rel, Entry]]
 """Regular files whose content is in memory, with their destinations."""
 
+_VOLUME = "--volume"
 _IN_FLIGHT_MAX = 3
 """How many batches may be unacknowledged. The process still has work while the unpacker creates a batch itself."""
 
@@ -29,10 +30,11 @@ _IN_FLIGHT_MAX = 3
 class Helper:
     """The unpacker's end of the connection to the process. The caller must close it."""
 
-    def __init__(self, tree: Tree) -> None:
+    def __init__(self, tree: Tree, is_volume: bool = False) -> None:
         """Start the process, without waiting for it. Raises OSError."""
         # Both processes must encode file names in the same way.
         command = [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", "-m", __name__, str(tree.fd)]
+        command += [_VOLUME] if is_volume else []
         self._socket, theirs = socket.socketpair()
         with theirs:
             try:
@@ -85,7 +87,7 @@ def main() -> None:
     if ptrace_mode.is_requested():
         ptrace_mode.enter()
     with Tree(Path(), int(sys.argv[1])) as tree, socket.socket(fileno=0) as channel, channel.makefile("rb") as batches:
-        unpacker = Unpacker(tree, Keep(needs_owners=True))
+        unpacker = Unpacker(tree, Keep(needs_owners=True, is_volume=_VOLUME in sys.argv))
         channel.sendall(bytes(_IN_FLIGHT_MAX))
         while batches.peek(1):
             for rel, mode, uid, gid, mtime_ns, content in pickle.load(batches):

@@ -72,7 +72,7 @@ class ParallelUnpacker(Unpacker):
             self._small_files += 1
             if self._small_files == FILES_BEFORE_HELPER and self.may_start_helper and _has_two_cpus():
                 with suppress(OSError):  # the limit of processes is reached, so this process does all the work
-                    self._helper = Helper(self._tree)
+                    self._helper = Helper(self._tree, self._keep.is_volume)
         super()._create(entry, rel)
 
     def _defer(self, entry: Entry, rel: Rel) -> None:

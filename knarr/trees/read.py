@@ -11,7 +11,7 @@ from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.holes import allocated_bytes
-from knarr.linux.layer_formats import layer_format
+from knarr.linux.layer_formats import layer_format, volume_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, Entry
@@ -29,6 +29,7 @@ class Reader:
     def __init__(self, keep: Keep, is_live: bool = False) -> None:
         """Create a reader. With ``is_live``, it tolerates changes that a running container makes to the files."""
         self._keep = keep
+        self._format = volume_format() if keep.is_volume else layer_format()
         self._is_live = is_live
         self._types = _TYPES | _SPECIAL_TYPES if keep.special_files else _TYPES
         self._first_links: dict[tuple[int, int], str] = {}
@@ -58,7 +59,7 @@ class Reader:
         kind = self._types.get(stat.S_IFMT(st.st_mode))
         if kind is None:
             return
-        owner = layer_format().owner_from_disk(st.st_uid, st.st_gid)
+        owner = self._format.owner_from_disk(st.st_uid, st.st_gid)
         entry = Entry(name, kind, stat.S_IMODE(st.st_mode), *owner, 0, st.st_mtime_ns)
         fd = -1
         try:
@@ -112,7 +113,7 @@ class Reader:
         st = _regular_status(fd)
         if st.st_ino != listed.st_ino:  # an editor has replaced the file since it was listed
             entry.mode = stat.S_IMODE(st.st_mode)
-            entry.uid, entry.gid = layer_format().owner_from_disk(st.st_uid, st.st_gid)
+            entry.uid, entry.gid = self._format.owner_from_disk(st.st_uid, st.st_gid)
             entry.mtime_ns = st.st_mtime_ns
         if self._keep.xattrs:
             # A hard link needs them too. Other engines set its owner again, which clears the file's capabilities.

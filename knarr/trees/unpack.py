@@ -17,7 +17,7 @@ from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
-from knarr.linux.layer_formats import layer_format
+from knarr.linux.layer_formats import layer_format, volume_format
 from knarr.trees.content import write_content
 from knarr.trees.directory_times import DirectoryTimes
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, BadArchive, Entry, Owner
@@ -56,6 +56,7 @@ class Unpacker:
         """
         self._tree = tree
         self._keep = keep
+        self._format = volume_format() if keep.is_volume else layer_format()
         self._below = below
         self._replaces_types = replaces_types
         self._changes_top = changes_top
@@ -268,7 +269,7 @@ class Unpacker:
     def _set_attributes(self, file: int | str, entry: Entry) -> None:
         """Set a file's attributes, starting with the owner because chown(2) clears setuid bits and capabilities."""
         present = os.stat(file)  # noqa: PTH116 (usually a descriptor)
-        if (entry.uid, entry.gid) != layer_format().owner_from_disk(present.st_uid, present.st_gid):
+        if (entry.uid, entry.gid) != self._format.owner_from_disk(present.st_uid, present.st_gid):
             self._set_owner(partial(os.chown, file), entry, present)
         for name, value in entry.xattrs.items() if portable.LINUX else ():
             try:
@@ -282,12 +283,12 @@ class Unpacker:
     def _set_owner(self, chown: Callable[[int, int], None], entry: Entry, present: os.stat_result) -> None:
         check_owner(entry.name, entry.uid, entry.gid)
         try:
-            layer_format().owner_to_disk(chown, entry.uid, entry.gid)
+            self._format.owner_to_disk(chown, entry.uid, entry.gid)
         except OSError as err:
             if self._keep.needs_owners or err.errno not in _UNSUPPORTED:
                 raise
             self.lost_owners.add((entry.uid, entry.gid))
-            entry.give_to(*layer_format().owner_from_disk(present.st_uid, present.st_gid))
+            entry.give_to(*self._format.owner_from_disk(present.st_uid, present.st_gid))
 
 
 def _restore_record(entry: Entry, parent: int, name: str) -> None:

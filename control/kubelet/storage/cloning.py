@@ -22,7 +22,8 @@ def clone_directory(source: Path, target: Path) -> None:
     make_directory(target.parent)
     remove_tree(partial)
     try:
-        copy_tree(source, partial, Keep(needs_owners=True, xattrs=is_any_xattr, special_files=True), is_live=True)
+        keep = Keep(needs_owners=True, xattrs=is_any_xattr, is_volume=True, special_files=True)
+        copy_tree(source, partial, keep, is_live=True)
         sync_tree(partial)
         partial.rename(target)
     finally:

@@ -11,6 +11,7 @@ from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.linux import owner_records
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -62,9 +63,6 @@ class VolumeSharing:
 
 
 def _has_emulated_owners(container: Container) -> bool:
-    """Return whether the container mounts a volume with emulated file owners. On a rootless node, always return False.
-
-    A node that runs as root can have such a volume if the node previously ran without namespaces.
-    """
+    """Return whether the container mounts a volume with emulated file owners, which this node must make real."""
     volumes = (mount.source for mount in container.mounts if mount.kind == "volume")
-    return not PRIVILEGES.is_confined and any(map(owner_records.is_volume, volumes))
+    return layer_format().has_real_owners and any(map(owner_records.is_volume, volumes))

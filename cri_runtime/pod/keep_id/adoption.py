@@ -9,7 +9,8 @@ OSError.
 import os
 import shlex
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers.id_sharing import SharedVolume
@@ -23,7 +24,9 @@ from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.owner_records import fd_path
 from knarr.linux.paths import Held
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES, read_privileges
+from knarr.trees.bulk_sync import sync_tree
+from knarr.trees.read import read_xattrs
 from knarr.trees.walk import list_tree
 
 
@@ -67,15 +70,43 @@ def adopt_as_root(top: Path) -> None:
     """Set the real file owners in a volume that a node of root has used without namespaces.
 
     The volume may also have files from a time with namespaces. Those have no stored owner, and keep their real one.
+    However, knarr 0.10 stored no owner for a new file in a directory that really belongs to another user. That user
+    could use such a file as its own, so a file of root in such a directory is given to the directory's owner.
     """
     records = _records_in(top)
+    ids = read_privileges()
+    # Root may be confined to a user namespace. If that lacks a file's IDs, the file keeps its record.
+    kept = {path for path, record in records.items() if ids.owner(*record.owner) != record.owner}
+    if "." in kept:  # this record also marks the volume, so containers must go on emulating its owners
+        return
+    heirs: dict[str, Ids] = {}
 
     def choose(path: str, info: os.stat_result) -> Ids:
-        owner = records[path].owner if path in records else owner_records.ROOT
-        return (info.st_uid, info.st_gid) if owner == owner_records.ROOT else owner
+        owner = info.st_uid, info.st_gid
+        if path in records:
+            return owner if path in kept or records[path].owner == owner_records.ROOT else records[path].owner
+        is_privileged = stat.S_ISREG(info.st_mode) and info.st_mode & (stat.S_ISUID | stat.S_ISGID)
+        if not (info.st_uid or is_privileged):
+            owner = heirs.get(path.rpartition("/")[0] or ".", owner)
+        if owner[0] and stat.S_ISDIR(info.st_mode):
+            heirs[path] = owner
+        return owner
 
-    volume_owners.change_owners(top, UNMAPPED, choose)
-    _remove_records(top)
+    # Once some records have been removed, the owners must not be chosen again. The mark says that this step is done.
+    if read_xattrs(f"{top}/.", owner_records.XATTR.__eq__).get(owner_records.XATTR) != owner_records.CONVERTED:
+        volume_owners.change_owners(top, UNMAPPED, choose)
+        _restore_modes(top, records)
+        sync_tree(top)
+        with suppress(OSError):  # the file system has no extended attributes
+            os.setxattr(top, owner_records.XATTR, owner_records.CONVERTED)
+    _remove_records(top, kept)
+
+
+def _restore_modes(top: Path, records: dict[str, owner_records.Record]) -> None:
+    for path, record in records.items():
+        if record.mode is not None and (fd := open_in_layer(str(top), path)) is not None:
+            with Held(fd):
+                Path(fd_path(fd)).chmod(stat.S_IMODE(record.mode_of(os.fstat(fd).st_mode)))
 
 
 def is_adopted(upper: Path) -> bool:
@@ -114,9 +145,10 @@ def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> Non
     _remove_records(top)
 
 
-def _remove_records(top: Path) -> None:
-    for _, fd in _files_in(top):
-        owner_records.remove(fd_path(fd), os.fstat(fd))
+def _remove_records(top: Path, kept: Container[str] = ()) -> None:
+    for path, fd in _files_in(top):
+        if path not in kept:
+            owner_records.remove(fd_path(fd), os.fstat(fd))
 
 
 def _records_in(top: Path) -> dict[str, owner_records.Record]:

@@ -20,10 +20,11 @@ from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
 from knarr.cri_runtime.pod.records import ContainerRecord
 from knarr.cri_runtime.pod.spec_file import read_spec
-from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.cri_runtime.pod.state import RuntimeState, Sandbox
 from knarr.cri_runtime.pod.users import User
 from knarr.cri_runtime.shim.spec import Spec
-from knarr.linux import owner_records
+from knarr.linux import owner_records, real_owners
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -68,6 +69,7 @@ class _Use:
 
 async def assign(
     runtime: RuntimeState,
+    sandbox: Sandbox,
     container_id: str,
     config: cri.ContainerConfig,
     user: User,
@@ -80,8 +82,9 @@ async def assign(
     Raises InvalidConfig, OSError.
     """
     process_user = [(user.uid, user.gid)] if user.uid else []
+    if layer_format().has_real_owners and not PRIVILEGES.has_subordinate_ids:
+        await _adopt_volumes(runtime, sandbox, container_id, config)
     if not PRIVILEGES.is_confined:
-        await _adopt_volumes(runtime, config)
         return Mapping()
     if PRIVILEGES.has_one_id:  # every user is the host user
         is_requested = config.annotations.get(KEEP_ID, NO_KEEP_ID) != NO_KEEP_ID
@@ -116,16 +119,49 @@ async def assign(
     return Mapping(ids, bind_ids[0], named_users, warnings)
 
 
-async def _adopt_volumes(runtime: RuntimeState, config: cri.ContainerConfig) -> None:
+def gives_real_owners(sandbox: Sandbox) -> bool:
+    """Return whether the containers of a pod can give files real owners.
+
+    With ptrace, the supervisors that knarr 0.10 has started cannot do that, because they have dropped CAP_CHOWN.
+    """
+    if not layer_format().emulates_owners:
+        return True
+    return layer_format().has_real_owners and (
+        not sandbox.supervisor or real_owners.are_possible(sandbox.supervisor.pid)
+    )
+
+
+async def _adopt_volumes(
+    runtime: RuntimeState, sandbox: Sandbox, container_id: str, config: cri.ContainerConfig
+) -> None:
     """On a node that runs as root, convert the emulated file owners in a container's volumes to real owners.
 
-    Such volumes were written while the node was running without namespaces.
+    A volume keeps its emulated owners while another container relies on them. The new container then uses them too.
     """
     for volume in _sharing_of(config).volumes:
         async with runtime.volume_mapping(volume.path):
-            record = (await _inspect(runtime, volume)).record
-            if record and record.lacks_owners:
+            use = await _inspect(runtime, volume)
+            if not (use.record and use.record.lacks_owners):
+                continue
+            is_needed = not gives_real_owners(sandbox) or _relies_on_records(runtime, volume, container_id)
+            if layer_format().emulates_owners and is_needed:
+                runtime.mapped_in_creation[container_id] = config, UNMAPPED
+            else:
                 await in_thread(adoption.adopt_as_root, Path(volume.path))
+
+
+def _relies_on_records(runtime: RuntimeState, volume: SharedVolume, own_id: str) -> bool:
+    """Return whether another container uses a volume with emulated owners, or may restart in a pod that needs them."""
+    if any(_mounts(config, volume) for key, (config, _) in runtime.mapped_in_creation.items() if key != own_id):
+        return True
+    top = Path(volume.path).resolve()
+    for container in runtime.containers.values():
+        sandbox = runtime.sandboxes.get(container.record.sandbox_id)
+        if _is_active(runtime, container.record) or (sandbox and not gives_real_owners(sandbox)):
+            spec = read_spec(runtime.container_home(container.record.id))
+            if spec and any(Path(row["source"]).resolve().is_relative_to(top) for row in spec["mounts"]):
+                return True
+    return False
 
 
 def with_volume_group(user: User, ids: Ids, config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> User:

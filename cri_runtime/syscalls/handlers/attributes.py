@@ -57,7 +57,7 @@ def fchownat(thread: Thread, dirfd: int, path: int, uid: int, gid: int, flags: i
     # Call chown(2) without changing either ID, for its side effects: the kernel copies the file to the writable layer
     # and removes the file's capabilities.
     os.chown(file.path, -1, -1)
-    file.drop_capabilities()
+    file.drop_privileges()
     if owner != file.record.owner or file.record.is_open:
         file.set_owner(owner)
     if file.mode & stat.S_ISGID and not stat.S_ISDIR(file.mode):
@@ -79,7 +79,7 @@ def truncate(thread: Thread, path: int, length: int, *_: int) -> Result:
     with Changing(file):
         permissions.check_access(thread.credentials, file, WRITE)
     file = file.writable(is_emptied=not length)
-    file.drop_capabilities()
+    file.drop_privileges()
     return thread.files.forward(thread, "truncate", file, length)
 
 

@@ -106,7 +106,7 @@ def _open_existing(thread: Thread, file: File, flags: int) -> Result:
 def _create(thread: Thread, place: Place, flags: int, mode: int) -> Result:
     creation = Creation(thread, place, stat.S_IFREG | mode & 0o7777)
     directory, name = place.directory, place.name
-    if not creation.needs_record and directory.is_direct(name):
+    if not creation.needs_owner and directory.is_direct(name):
         return thread.files.create(directory, name, flags, stat.S_IMODE(creation.mode))
     require_free_descriptor(thread.tid)
 

@@ -8,7 +8,7 @@ import struct
 
 from knarr.cri_runtime.linux.ptrace import MACHINE
 from knarr.cri_runtime.syscalls import memory
-from knarr.cri_runtime.syscalls.files import PROC, File
+from knarr.cri_runtime.syscalls.files import OWNED, PROC, File
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at, file_named, path_at
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import mask_of, require
@@ -124,7 +124,8 @@ def faccessat(thread: Thread, dirfd: int, path: int, requested: int, flags: int,
     permissions.check_access(who, file, requested)
     if requested & WRITE and kind in (stat.S_IFREG, stat.S_IFDIR):
         require(not file.mount_flags & MS_RDONLY, errno.EROFS)
-    require(file.keeps_owner or not requested or os.access(file.path, requested), errno.EACCES)
+    is_emulated = file.keeps_owner and file.kind != OWNED
+    require(is_emulated or not requested or os.access(file.path, requested), errno.EACCES)
     return 0
 
 

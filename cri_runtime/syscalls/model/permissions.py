@@ -3,11 +3,12 @@
 A function whose name starts with ``check`` raises OSError with the error that the kernel would return. Reading a file's
 owner costs a system call, so the functions first try to decide from the file's mode and the thread's capabilities.
 
-The rules are those of path_resolution(7), inode(7), xattr(7) and kill(2). This module is pure (it does no I/O).
+The rules are those of path_resolution(7), inode(7), acl(5), xattr(7) and kill(2). This module is pure (it does no I/O).
 """
 
 import errno
 import stat
+import struct
 
 from knarr.cri_runtime.syscalls.model.credentials import (
     EFFECTIVE,
@@ -26,12 +27,15 @@ if TYPE_CHECKING:
     from typing import Protocol
 
     class Inode(Protocol):
-        """The properties of a file that permission checks need: its ``st_mode``, and the IDs of its user and group."""
+        """The properties of a file that permission checks need: its ``st_mode``, its user and group, and its ACL."""
 
         mode: int
 
         @property
         def owner(self) -> Owner: ...
+
+        @property
+        def acl(self) -> bytes: ...
 
 
 EXECUTE, WRITE, READ = 1, 2, 4
@@ -44,6 +48,7 @@ SEARCHES_ALL = DAC_OVERRIDE | DAC_READ_SEARCH
 _SYS_NICE, _SYS_RESOURCE = mask_of("SYS_NICE"), mask_of("SYS_RESOURCE")
 _SETGID_PROGRAM = stat.S_ISGID | stat.S_IXGRP
 _SHARED_DIRECTORY = stat.S_ISVTX | stat.S_IWOTH
+_ACL_USER, _ACL_OWNING_GROUP, _ACL_GROUP = 2, 4, 8
 
 
 class Protections:
@@ -72,9 +77,21 @@ def may_access(who: Credentials, file: Inode, requested: int) -> bool:
         if who.effective & DAC_READ_SEARCH and (requested == READ or (is_directory and not requested & WRITE)):
             return True
     uid, gid = file.owner
+    if uid != who.uids[FILE_SYSTEM] and mode & stat.S_IRWXG and (granted := _granted_by_acl(who, file.acl, gid)):
+        return any(bits & mode >> 3 & requested == requested for bits in granted)  # the group's bits are the mask
     shift = 6 if uid == who.uids[FILE_SYSTEM] else 3 if who.is_in_group(gid) else 0
     # Read file.mode again. Reading file.owner has loaded the file's stored owner, and that may have updated file.mode.
     return file.mode >> shift & requested == requested
+
+
+def _granted_by_acl(who: Credentials, acl: bytes, owning_gid: int) -> list[int]:
+    """Return the permissions in the entry of an ACL that names the thread's user, or else in those for its groups."""
+    entries = [*struct.iter_unpack("<HHI", acl[4:])]
+    return [bits for tag, bits, uid in entries if tag == _ACL_USER and uid == who.uids[FILE_SYSTEM]] or [
+        bits
+        for tag, bits, gid in entries
+        if tag in (_ACL_OWNING_GROUP, _ACL_GROUP) and who.is_in_group(gid if tag == _ACL_GROUP else owning_gid)
+    ]
 
 
 def check_access(who: Credentials, file: Inode, requested: int) -> None:

@@ -32,7 +32,9 @@ UNPACK = "unpack"
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
 _PERMISSIONS = ("system.posix_acl_", owner_records.XATTR)
-_KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith(_PERMISSIONS), special_files=True)
+_KEEP = Keep(
+    xattrs=lambda name: is_portable_xattr(name) or name.startswith(_PERMISSIONS), is_volume=True, special_files=True
+)
 """The attributes that volume archives keep. Without its ACL, a file's group would get all of the ACL's permissions."""
 
 

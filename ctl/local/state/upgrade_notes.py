@@ -56,6 +56,10 @@ def _uses_ptrace(layout: Layout) -> bool:
     return layout.ptrace.exists()
 
 
+def _uses_ptrace_as_root(layout: Layout) -> bool:
+    return _uses_ptrace(layout) and layout.state_dir.stat().st_uid == 0
+
+
 def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
 
@@ -224,6 +228,12 @@ NOTES = (
         "Without namespaces, containers no longer reach servers that listen only on the host's 127.0.0.1",
         _uses_ptrace,
         "let such a server listen on 0.0.0.0, and restart your running containers so that they get the new rules",
+    ),
+    Note(
+        "As root without namespaces, volumes and bind mounts have real owners",
+        _uses_ptrace_as_root,
+        "as on Docker, a container's user may be denied a write to root's directory: run 'chown -R UID:GID' on each "
+        "bind mount and hostPath that such a user writes to",
     ),
 )
 

@@ -198,7 +198,7 @@ def compare_execution(seed, path, program):
 
 def inode(path):
     st = path.lstat()
-    return SimpleNamespace(mode=st.st_mode, owner=(st.st_uid, st.st_gid))
+    return SimpleNamespace(mode=st.st_mode, owner=(st.st_uid, st.st_gid), acl=b"")
 
 
 def attributes(path_or_fd):
