@@ -26,6 +26,7 @@ from knarr.installation import imports
 from knarr.network import cluster_addresses
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
+from knarr.proxy.userspace.gate import ListenerGate
 from knarr.proxy.userspace.reactor import Reactor
 from knarr.proxy.userspace.sockets import listen
 from knarr.proxy.userspace.tcp import DataPath, Listener
@@ -96,6 +97,7 @@ class Worker:
         self.reactor = Reactor()
         self.descriptors = raise_open_file_limit()
         self.path = DataPath(self.reactor, 0)
+        self.path.gate = ListenerGate(self.reactor) if self.path.addresses.can_hold_handshakes else None
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
         self.path.on_refusal = self._report_refusal
         self.path.on_retry = self._report_retry
@@ -162,6 +164,7 @@ class Worker:
 
     def share(self, _message: dict[str, Any]) -> None:
         """Let other worker processes listen on the same TCP addresses (SO_REUSEPORT)."""
+        self.path.gate = None
         self._is_shared = True  # only on request, or another cluster's proxy could silently share these ports
         for listener in self.listeners.values():
             if isinstance(listener, Listener):

@@ -2,8 +2,7 @@
 
 **If a pod refuses**, the client tries one other pod. The chain ``fail`` corrupts the acknowledgment number of the
 reset, so Linux ignores it and immediately (from 5.7 on) retransmits its SYN. The chain ``retry`` sends that SYN to a
-pod in ``spares``. A second refusal reaches the client. The retry must not go to the proxy, which accepts a connection
-before it contacts a pod, and would therefore make a closed port look open.
+pod in ``spares``. A second refusal reaches the client.
 
 **A pod that does not respond** is also skipped. A client retransmits its SYN after a second. The proxy reads it from
 the log and deletes the conntrack entry, so that the next retransmission reaches the chain ``retry``. The same happens

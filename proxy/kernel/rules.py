@@ -22,6 +22,8 @@ listens on the same addresses and handles what the kernel does not. In nft synta
                             ip saddr != @clients jump from_outside               # not a pod of this host
                             CLIENT @retried jump retry
                             ip daddr . meta l4proto . th dport vmap @services }
+        chain output      { type nat hook output priority dstnat - 5             # from the host to another node on it
+                            ip daddr @clients  ip daddr . meta l4proto . th dport vmap @outside }
         chain retry       { LISTENER . N . ip saddr != @failed, != @spare_pods   # for each N
                             dnat to LISTENER . N in @spares }
         chain service7    { numgen inc mod 2 . 7 . ip saddr != @selves  dnat to the same in @backends7 }
@@ -38,7 +40,7 @@ listens on the same addresses and handles what the kernel does not. In nft synta
                             icmp code port-unreachable LISTENER @spares  jump fail }
         chain repeated    { type filter hook prerouting priority dstnat - 10
                             ct state invalid ip saddr @clients ip daddr . meta l4proto . th dport @listeners  drop
-                            ct state new tcp flags syn ct status dnat LISTENER @spares  jump fail }
+                            iifname != lo ct state new tcp flags syn ct status dnat LISTENER @spares  jump fail }
         chain replied     { type filter hook postrouting priority srcnat + 5     # the source is the listener again
                             ct status dying tcp flags rst LISTENER @listeners  jump refused
                             tcp flags syn,ack CLIENT @retried LISTENER @spares  log }
@@ -342,6 +344,10 @@ def create(
         *retry,
         [*DESTINATION, _jump_by(SERVICES)],
     )
+    to_other_node = [*nft.match_ipv4(), nft.load_ipv4("destination", first), match_set(CLIENTS, first)]
+    yield from _base_chain(
+        table, "output", ("nat", nft.OUTPUT, DSTNAT), [*to_other_node, *DESTINATION, _jump_by(OUTSIDE)]
+    )
     yield from _base_chain(table, "postrouting", ("nat", nft.POST_ROUTING, SRCNAT))
     if serves_pods:
         yield from _chains_for_pods(table, clients, filters_bridges)
@@ -377,6 +383,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) 
             [*invalid, *from_client, *DESTINATION, match_set(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
+                *nft.match_device("in", "lo", equal=False),  # the proxy repeats a SYN there in order to accept it
                 *(*from_client, *start_retry()),
             ],
         ),

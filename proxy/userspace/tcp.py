@@ -11,6 +11,8 @@ in edge-triggered mode, which avoids further ``epoll_ctl`` calls. The code follo
   The connection closes when both directions have ended. A reset is passed on as a reset.
 - *Connect before reading.* Nothing is read from the client until a backend is connected, so another
   backend can be tried without replaying data.
+- *Connect before accepting.* If the listener has a gate, a connection begins with the client's SYN packet. The client
+  is admitted once a backend has accepted, and is refused if none does. Until then, it has no socket.
 """
 
 import errno
@@ -20,8 +22,10 @@ from collections.abc import Callable
 from typing import Any
 
 from knarr.linux.constants import EPOLLRDHUP, SO_REUSEPORT
+from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
 from knarr.network.cluster_addresses import addresses
 from knarr.proxy.planning.balancer import Balancer, Slot
+from knarr.proxy.userspace.gate import ListenerGate
 from knarr.proxy.userspace.reactor import Reactor, Timer
 from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
 from knarr.proxy.userspace.splice import Pipe, PipePool
@@ -60,6 +64,7 @@ class DataPath:
         self.buffer = bytearray(BUFFER_BYTES)
         self.view = memoryview(self.buffer)
         self.pipes = PipePool()
+        self.gate: ListenerGate | None = None  # for the listeners that open from now on
         self.connections: set[Connection] = set()
         self.connections_max = connections_max
         self.on_idle: Callable[[], None] | None = None
@@ -133,7 +138,23 @@ class Listener:
         self._sock = sock
         self._paused = False
         self._retry: Timer | None = None
+        self.held: dict[Endpoint, Connection] = {}  # the connections whose clients have not been accepted yet
+        self._gate = path.gate
         path.reactor.add(sock.fileno(), select.EPOLLIN, self.on_events)
+        if self._gate is not None:
+            self._gate.add(sock, self._on_syn)
+
+    def _on_syn(self, gate: HandshakeGate, syn: Syn) -> None:
+        if (connection := self.held.get(syn.client)) is not None:
+            connection.repeat(gate, syn)
+        elif not admits(self.sources, syn.client[0]):
+            pass  # kube-proxy drops such packets too
+        elif 2 * len(self.path.connections) >= self.path.connections_max:
+            gate.admit(syn)  # held connections must not use up the capacity that is needed to accept them
+        else:
+            connection = self.held[syn.client] = Connection(self, syn.client[0])
+            connection.handshake = gate, syn
+            connection.connect()
 
     def on_events(self, _events: int) -> None:
         """Accept a limited number of waiting connections. Any remaining connections trigger another epoll event."""
@@ -151,14 +172,17 @@ class Listener:
                     return self._pause()
                 continue  # that client has already disconnected (such as ECONNABORTED, accept(2))
             self.accepted += 1
-            self._admit(sock, self.path.addresses.client_of(sock, client))
+            if (connection := self.held.pop(client, None)) is not None:
+                connection.attach(sock)
+            else:
+                self._admit(sock, self.path.addresses.client_of(sock, client))
         return None
 
     def _admit(self, sock: socket.socket, client: str) -> None:
         if not (client and admits(self.sources, client)):
             return reset(sock)
-        connection = Connection(self, sock, client)
-        self.path.connections.add(connection)
+        connection = Connection(self, client)
+        connection.attach(sock)
         connection.connect()
         return None
 
@@ -179,11 +203,18 @@ class Listener:
             self.path.reactor.modify(self._sock.fileno(), select.EPOLLIN)
 
     def share(self) -> None:
-        """Let other processes listen on the same address (SO_REUSEPORT)."""
+        """Let other processes listen on the same address (SO_REUSEPORT).
+
+        That ends the use of the gate, because a process cannot know whether it will get the client that it admits.
+        """
+        if self._gate is not None:
+            self._gate.remove(self._sock)
         self._sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, 1)
 
     def close(self) -> None:
         """Stop accepting. Open connections continue."""
+        if self._gate is not None:
+            self._gate.remove(self._sock)
         self.path.reactor.forget(self._sock.fileno())
         self._sock.close()
 
@@ -365,21 +396,48 @@ class End:
 class Connection:
     """A client's connection, and the connection to its backend."""
 
-    __slots__ = ("client", "client_address", "listener", "path", "slot", "tried", "upstream")
+    __slots__ = (
+        "client",
+        "client_address",
+        "handshake",
+        "is_connected",
+        "listener",
+        "path",
+        "slot",
+        "tried",
+        "upstream",
+    )
 
-    def __init__(self, listener: Listener, sock: socket.socket, client_address: str) -> None:
+    def __init__(self, listener: Listener, client_address: str) -> None:
         self.listener = listener
         self.path = listener.path
         self.client_address = client_address
-        self.client = End(self, sock)
+        self.client: End | None = None
+        self.handshake: tuple[HandshakeGate, Syn] | None = None  # set until the client is accepted
+        self.is_connected = False  # a backend has accepted
         self.upstream: End | None = None
         self.slot: Slot | None = None
         self.tried: tuple[Slot, ...] = ()
+        self.path.connections.add(self)
+
+    def repeat(self, gate: HandshakeGate, syn: Syn) -> None:
+        """Handle another SYN packet of a client that has not been accepted yet."""
+        self.handshake = gate, syn
+        if self.is_connected:
+            gate.admit(syn)
+
+    def attach(self, sock: socket.socket) -> None:
+        """Take ownership of the client's accepted socket."""
+        self.client = End(self, sock)
+        self.handshake = None
+        if self.is_connected and self.upstream is not None:
+            self.path.cancel_connect_timeout(self)
+            self._start_copying(self.client, self.upstream, is_readable=True)
 
     def connect(self) -> None:
         """Start connecting to a backend, trying other backends if the attempt fails immediately.
 
-        If no backend is left, reset the client's connection.
+        If no backend is left, refuse or reset the client's connection.
         """
         while True:
             self.slot = self.listener.balancer.pick(self.client_address, self.tried)
@@ -408,7 +466,7 @@ class Connection:
     def _on_connecting(self, events: int) -> None:
         """Handle the result of connecting to the backend."""
         upstream = self.upstream
-        if upstream is None or not events & (HANGUP | OUT):
+        if upstream is None or self.is_connected or not events & (HANGUP | OUT):
             return
         if events & (select.EPOLLERR | select.EPOLLHUP):
             return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in NO_RESPONSE_ERRORS)
@@ -419,17 +477,26 @@ class Connection:
             self.slot.is_new = False
             if self.path.on_first is not None:
                 self.path.on_first(self.slot)
-        client = self.client
+        self.is_connected = True
+        if self.client is not None:
+            self._start_copying(self.client, upstream, bool(events & READABLE))
+        elif self.handshake is not None:
+            self.path.watch_connect(self)  # the client may have given up
+            self.repeat(*self.handshake)
+
+    def _start_copying(self, client: End, upstream: End, is_readable: bool) -> None:
         client.peer = upstream
         upstream.peer = client
         reactor = self.path.reactor
         reactor.handlers[upstream.fd] = upstream.on_events
         reactor.add(client.fd, WATCHED, client.on_events)
-        if events & READABLE:  # a server that speaks first
+        if is_readable:  # a server that speaks first
             upstream.pump(1)
 
     def next_backend(self, is_silent: bool) -> None:
         """Give up on the current backend and try another. ``is_silent`` means that the backend never responded."""
+        if self.is_connected:  # it is the client that has not responded
+            return self.close()
         self.path.cancel_connect_timeout(self)
         if self.upstream is not None:
             self.upstream.close()
@@ -448,6 +515,9 @@ class Connection:
         for end in (self.client, self.upstream):
             if end is not None and end.sock.fileno() >= 0:
                 reset_on_close(end.sock)
+        if self.handshake is not None:
+            gate, syn = self.handshake
+            gate.refuse(syn)
         self.close()
 
     def close(self) -> None:
@@ -455,7 +525,10 @@ class Connection:
         if self not in self.path.connections:
             return
         self.path.cancel_connect_timeout(self)
-        self.client.close()
+        if self.handshake is not None:
+            del self.listener.held[self.handshake[1].client]
+        if self.client is not None:
+            self.client.close()
         if self.upstream is not None:
             self.upstream.close()
         if self.slot is not None:

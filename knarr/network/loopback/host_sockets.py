@@ -29,6 +29,8 @@ _entered = ContextVar[Path | None]("entered", default=None)
 class HostSockets(Addresses):
     """The addresses of a cluster without namespaces, which are looked up in its address table."""
 
+    can_hold_handshakes = False
+
     def __init__(self, table: str) -> None:
         self.cluster = Cluster(table)
         self.flags = (f"--address-table={table}",)

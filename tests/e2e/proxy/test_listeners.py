@@ -59,10 +59,17 @@ async def test_a_pod_that_refuses_connections_is_skipped(ns, pods, serve, servic
     assert [await ns.ask(VIP, 80) for _ in range(6)] == [b"alive"] * 6
 
 
-async def test_when_every_pod_refuses_the_client_is_reset(ns, serve, service, slices):
-    await serve(service(), slices("10.244.0.3", "10.244.0.4"))
-    with pytest.raises(ConnectionResetError):
-        await ns.ask(VIP, 80)
+async def test_when_every_pod_refuses_the_client_is_refused(ns, pods, serve, service, slices):
+    web = service(type="NodePort", ports=[{"port": 80, "targetPort": 8080, "nodePort": 30080}])
+    await serve(web, slices("10.244.0.3", "10.244.0.4"))
+    assert await refused(ns, VIP, 80) and await refused(ns, "127.0.0.1", 30080)
+    numbers = iter((b"first", b"second"))
+
+    async def count(_reader, writer):
+        writer.write(next(numbers))
+
+    await pods("10.244.0.3", count)
+    assert [await ns.ask(VIP, 80), await ns.ask("127.0.0.1", 30080)] == [b"first", b"second"]
 
 
 async def test_a_pod_that_dies_is_replaced_for_new_connections(ns, pods, start_proxy, service, slices):
@@ -157,8 +164,9 @@ async def test_source_ranges_reject_other_clients(ns, pods, serve, service, slic
     await serve(web, slices("10.244.0.2"))
     assert await ns.ask("10.98.0.1", 80, source="127.0.0.8") == b"pod"
     assert await ns.ask(VIP, 80, source="127.0.0.9") == b"pod"
-    with pytest.raises(ConnectionResetError):
-        await ns.ask("10.98.0.1", 80, source="127.0.0.9")
+    with pytest.raises(TimeoutError):  # kube-proxy drops the packets
+        async with asyncio.timeout(0.5):
+            await ns.connect("10.98.0.1", 80, source="127.0.0.9")
 
 
 async def test_terminating_pods_serve_only_when_there_is_no_other(ns, pods, serve, service, slices):
