@@ -5,6 +5,7 @@ from ipaddress import ip_network
 
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
+from knarr.proxy.executors import Executor, Executors
 from knarr.proxy.firewall import ServiceFilter, table_of
 from knarr.proxy.hosts import routes
 from knarr.proxy.hosts.pod_routes import PodRoutes
@@ -26,6 +27,9 @@ class Isolation:
 
     def redirects(self, lan: str) -> Redirects:
         return Redirects(table_of(self.networks, "redirects"), [*self.networks, *filter(None, [lan])])
+
+    def executors(self, proxy: Executor, kernel: KernelTable) -> Executors:
+        return Executors(proxy, kernel)
 
     def local_routes(self) -> AnyIPRoutes:
         return AnyIPRoutes(self.networks)

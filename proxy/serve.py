@@ -130,7 +130,7 @@ async def serve(
         addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
         async with dataplane.running(drain_s, addresses.cover, redirects=redirects) as plane:
             plane.kernel_counts = kernel.counts
-            executors = Executors(plane, kernel)
+            executors = isolation.executors(plane, kernel)
             firewall.others[kernel.name] = executors.renew
             status_server = metrics_server(partial(describe, plane))
             proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), status_server)

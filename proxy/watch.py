@@ -42,14 +42,13 @@ from knarr.proxy.ingress.plan import INGRESS_SERVICE, is_http_service
 from knarr.proxy.ingress.watch import IngressWatch
 from knarr.proxy.isolation import Isolation
 from knarr.proxy.localhost import LOCALHOST, LocalhostPorts
-from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
+from knarr.proxy.planning.multinode import LocalNode, count_ready_by_node, plan_local_listeners, plan_node_ports
 from knarr.proxy.planning.node_networks import OWNER as PUBLISHED
 from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.planning.services import (
     ANY_IPV4,
     Listener,
     backends_of,
-    count_ready,
     is_for_others,
     plan_listeners,
     plan_outside,
@@ -350,7 +349,9 @@ class ServiceWatch:
         nodes = {self._node, *(site.node for site in self._sites)}
         listeners = plan_outside(service, slices, endpoints, nodes)
         port = service.spec.healthCheckNodePort
-        self._health_ports.replace(key, port, count_ready(service, slices, endpoints, nodes) if port else 0)
+        self._health_ports.replace(
+            key, port, count_ready_by_node(service, slices, endpoints, self._sites) if port else {}
+        )
         holders: dict[str, set[str]] = {}
         silent = self._addresses.silent
         if listeners or silent:
@@ -361,7 +362,7 @@ class ServiceWatch:
                 if listener.role != "ClusterIP" and (listeners or is_out_of_reach):
                     holders.setdefault(listener.address, set()).update(backend_nodes)
         self._addresses.confine(key, holders)
-        listeners += plan_node_ports(service, slices, endpoints, self._sites)
+        listeners = plan_node_ports(listeners, service, slices, endpoints, self._sites)
         # A port without a backend on any host must refuse connections, but the kernel's rules would drop them.
         ports = service.spec.ports if listeners else ()
         served = {port.name for port in ports if backends_of(service, port, slices, endpoints)}

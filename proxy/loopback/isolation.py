@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Self
 
 from knarr.network.loopback.cluster import Cluster
+from knarr.proxy.executors import Executor, Executors
 from knarr.proxy.firewall import ServiceFilter
 from knarr.proxy.hosts.pod_routes import Host, PodRoutes
 from knarr.proxy.hosts.routes import AnyIPRoutes
@@ -19,6 +20,8 @@ from knarr.proxy.kernel.table import KernelTable
 from knarr.proxy.loopback.policies import PolicyFile
 from knarr.proxy.loopback.publisher import Publisher
 from knarr.proxy.loopback.redirects import TableRedirects
+from knarr.proxy.planning.multinode import without_kernel
+from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.packetfilter import PacketFilter
 from knarr.proxy.userspace.redirects import Redirects
 
@@ -36,6 +39,9 @@ class LoopbackIsolation(Isolation):
 
     def redirects(self, lan: str) -> Redirects:
         return TableRedirects(self._cluster, self.networks, self._publisher.wake)
+
+    def executors(self, proxy: Executor, kernel: KernelTable) -> Executors:
+        return _OnlyUserspace(proxy, kernel)
 
     def local_routes(self) -> AnyIPRoutes:
         return _NoLocalRoutes(self.networks)
@@ -64,6 +70,11 @@ class LoopbackIsolation(Isolation):
 
     async def forward_ports(self, on_ready: Callable[[], None]) -> None:
         await self._publisher.run(on_ready)
+
+
+class _OnlyUserspace(Executors):
+    def replace(self, service: str, plan: Sequence[Listener]) -> None:
+        self.proxy.replace(service, without_kernel(plan))
 
 
 class _NoKernelTable(KernelTable):

@@ -52,6 +52,7 @@ class Backend(NamedTuple):
     pod: str = ""
     node: str = ""
     closed_to: Ranges = ()
+    denies_itself: bool = False  # otherwise, a pod may reach itself despite ``closed_to``
 
 
 class Slot:
@@ -118,7 +119,10 @@ class Balancer:
         if self._closed:
             address = number(client)
             denying = (slot for slot in self._closed if contains(slot.backend.closed_to, address))
-            tried = (*tried, *(slot for slot in denying if slot.backend.address != client))
+            tried = (
+                *tried,
+                *(slot for slot in denying if slot.backend.address != client or slot.backend.denies_itself),
+            )
         slot = self._hairpin_slots.get(client) or (self._affinity_slot(client, tried) if self.affinity_s else None)
         if slot in tried:
             slot = None

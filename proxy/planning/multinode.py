@@ -2,8 +2,8 @@
 
 One proxy serves all these nodes, although ``internalTrafficPolicy`` or ``trafficDistribution`` may select different
 backends for each. In that case, each backend denies the pod CIDRs of the nodes that should not use it. Other processes
-on the host may use the backends of any local node. With ``externalTrafficPolicy: Local``, a pod counts as an external
-client of the other nodes' node ports.
+on the host may use the backends of any local node. With ``externalTrafficPolicy: Local``, each node's node ports lead
+only to that node's pods. The clients on the host's other nodes count as external, like those on other computers.
 
 This module is pure (it does no I/O).
 """
@@ -11,11 +11,13 @@ This module is pure (it does no I/O).
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from ipaddress import ip_network
 
 from knarr.network import ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
-from knarr.proxy.planning.services import Listener, Place, plan_listeners, plan_outside
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.planning.services import ANY_IPV4, Listener, Place, count_ready, plan_listeners, plan_outside
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,13 @@ class LocalNode:
     zone: str = ""
     pods: str = ""
     address: str = ""
+
+    @property
+    def gateway(self) -> str:
+        """The address of the node's bridge, or "" if the node has no address of its own and shares the host's."""
+        if not self.pods or self.address != str(ip_network(self.pods)[-2]):
+            return ""
+        return str(ip_network(self.pods)[1])
 
 
 def plan_local_listeners(
@@ -38,19 +47,65 @@ def plan_local_listeners(
 
 
 def plan_node_ports(
-    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
+    outside: Sequence[Listener],
+    service: Service,
+    slices: Sequence[EndpointSlice],
+    endpoints: Endpoints | None,
+    sites: Sequence[LocalNode],
 ) -> list[Listener]:
-    """Return the per-node NodePort listeners that apply ``externalTrafficPolicy: Local`` between nodes on one host."""
-    if len(sites) == 1 or service.spec.externalTrafficPolicy != "Local":
-        return []
+    """Return ``outside``, the result of ``plan_outside`` for the whole host, with separate node ports for each node."""
+    if len(sites) == 1 or not outside:
+        return [*outside]
+
+    def node_ports(nodes: Sequence[str]) -> list[Listener]:
+        return [item for item in plan_outside(service, slices, endpoints, nodes) if item.role == "NodePort"]
+
+    listeners = [listener for listener in outside if listener.role != "NodePort"]
+    listeners += node_ports(_on_host_addresses(sites))
     counts = Counter(site.address for site in sites)
-    return [
-        replace(listener, address=site.address, node_pods=site.pods)
-        for site in sites
-        if site.address and site.pods and counts[site.address] == 1 and ":" not in site.pods
-        for listener in plan_outside(service, slices, endpoints, [site.node])
-        if listener.role == "NodePort"
-    ]
+    for site in sites:
+        if site.address and site.pods and counts[site.address] == 1 and ":" not in site.pods:
+            own = [replace(listener, address=site.address) for listener in node_ports([site.node])]
+            listeners += (replace(listener, node_pods=site.pods) for listener in own)
+            listeners += own if site.gateway else ()
+    return listeners
+
+
+def count_ready_by_node(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
+) -> dict[str, int]:
+    """Return the number of ready pods for each address at which a health check arrives, or for 0.0.0.0."""
+    nodes = {site.gateway: [site.node] for site in sites if site.gateway} | {ANY_IPV4: _on_host_addresses(sites)}
+    return {address: count_ready(service, slices, endpoints, names) for address, names in nodes.items()}
+
+
+def _on_host_addresses(sites: Sequence[LocalNode]) -> list[str]:
+    """Return the nodes that a client reaches at the host's own addresses."""
+    return [site.node for site in sites if not site.gateway] or [site.node for site in sites]
+
+
+def without_kernel(plan: Sequence[Listener]) -> list[Listener]:
+    """Make the userspace listeners of a plan apply ``externalTrafficPolicy: Local``, for a host without nftables.
+
+    Each node gets its own listener, in which the backends of the other nodes deny the clients from outside that node.
+    """
+    general = {listener.endpoint: listener for listener in plan if not (listener.from_outside or listener.pods_only)}
+    limited = {}
+    for local in (listener for listener in plan if listener.node_pods):
+        gateway = LocalNode("", pods=local.node_pods, address=local.address).gateway
+        address = gateway or ANY_IPV4
+        endpoint = local.protocol, address, local.port
+        if listener := general.get(endpoint) or general.get((local.protocol, ANY_IPV4, local.port)):
+            insiders = [*ranges.network(local.node_pods), *(() if gateway else ranges.network("127.0.0.0/8"))]
+            outsiders = ranges.without(ranges.EVERYWHERE, ranges.union(insiders))
+            own = {backend[:2] for backend in local.backends}
+            backends = tuple(item if item[:2] in own else _close(item, outsiders) for item in listener.backends)
+            limited[endpoint] = replace(listener, address=address, backends=backends)
+    return [*(general | limited).values()]
+
+
+def _close(backend: Backend, clients: ranges.Ranges) -> Backend:
+    return backend._replace(closed_to=ranges.union([*backend.closed_to, *clients]), denies_itself=True)
 
 
 def _plan(

@@ -12,7 +12,6 @@ This module is pure (it does no I/O).
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from ipaddress import ip_network
 
 from knarr.control.api import meta
 from knarr.network.published_ports import PublishedPort
@@ -48,7 +47,7 @@ class NodeNetworks:
         wildcard = PublishedPort(ANY_IPV4, node_port, node_port, protocol)
         if any(port == wildcard for _, port in self.published):
             return []
-        bridges = [str(ip_network(site.pods)[1]) for site in sites if site.pods and _has_address(site)]
+        bridges = [site.gateway for site in sites if site.gateway]
         return [LOCALHOST, *bridges] if self.on_loopback else bridges
 
     def confine(self, listeners: Iterable[Listener], sites: Sequence[LocalNode]) -> Iterator[Listener]:
@@ -62,7 +61,7 @@ class NodeNetworks:
                     yield replace(listener, address=address)
                 node_ports.append(listener)
         if self.on_loopback:  # yield these last, so that externalTrafficPolicy listeners take precedence over them
-            addresses = sorted({site.address for site in sites if site.pods and not _has_address(site)} - {""})
+            addresses = sorted({site.address for site in sites if site.pods and not site.gateway} - {""})
             yield from (replace(port, address=ip, pods_only=True) for port in node_ports for ip in addresses)
 
     def plan_published(self, services: Sequence[Service], ingress_key: str) -> list[Listener]:
@@ -73,11 +72,6 @@ class NodeNetworks:
             endpoint = port.protocol, port.address, port.host_port
             listeners.append(Listener("", OWNER, "", *endpoint, "ExternalIP", backends, Policy.IN_ORDER))
         return listeners
-
-
-def _has_address(site: LocalNode) -> bool:
-    """Return whether the node's IP is the last usable address of its pod CIDR. That excludes simulated nodes."""
-    return site.address == str(ip_network(site.pods)[-2])
 
 
 def _backends(node: str, port: PublishedPort, services: Sequence[Service], ingress_key: str) -> Iterator[Backend]:

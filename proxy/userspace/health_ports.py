@@ -1,4 +1,4 @@
-"""Serves ``healthCheckNodePort``, which reports to load balancers whether this host has pods of a service.
+"""Serves ``healthCheckNodePort``, which reports to load balancers whether a node has pods of a service.
 
 The responses are those of kube-proxy: 200 with a ready pod, 503 without, and a JSON body with the number of pods.
 """
@@ -7,6 +7,7 @@ import asyncio
 import json
 import logging
 import socket
+from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -26,10 +27,10 @@ ANY_ADDRESS = "0.0.0.0"
 
 @dataclass
 class Port:
-    """A Service's health check port. ``pods`` is the number of the Service's ready pods on this host."""
+    """A Service's health check port. ``pods`` is the result of ``count_ready_by_node``."""
 
     service: str
-    pods: int
+    pods: Mapping[str, int]
     serving: asyncio.Task[None]
 
 
@@ -46,8 +47,8 @@ class HealthPorts:
         """Stop all servers."""
         await self._tasks.close()
 
-    def replace(self, service: str, number: int, pods: int) -> None:
-        """Set a Service's health check port and its number of ready local pods. Port 0 stops the health check."""
+    def replace(self, service: str, number: int, pods: Mapping[str, int]) -> None:
+        """Set a Service's health check port and its numbers of ready pods. Port 0 stops the health check."""
         for old in [old for old, port in self._ports.items() if port.service == service and old != number]:
             self._ports.pop(old).serving.cancel()
         if number in self._ports:
@@ -62,7 +63,8 @@ class HealthPorts:
                 async with asyncio.timeout(TIMEOUT_S):
                     await reader.readuntil(b"\r\n\r\n")
                     port = self._ports[number]
-                    await send(writer, response(port.service, port.pods))
+                    pods = port.pods.get(writer.get_extra_info("sockname")[0], port.pods[ANY_ADDRESS])
+                    await send(writer, response(port.service, pods))
             except TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
                 pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
 

@@ -325,9 +325,6 @@ LIMITS = {
         "session affinity is lost when the proxy restarts. With externalTrafficPolicy Local, the affinity "
         "of external clients never times out, but adding a backend moves some of those clients to it"
     ),
-    "core.ServiceSpec.externalTrafficPolicy": (
-        "nodes that run on the same host are treated as a single node, unless the client is a pod on that host"
-    ),
     "networking.NetworkPolicySpec.egress": (
         "pods can always reach their own node, but need a rule for its DNS server, Ingresses and Gateways"
     ),

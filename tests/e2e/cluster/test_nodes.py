@@ -130,6 +130,7 @@ def test_a_local_node_port_gives_pods_of_other_nodes_only_its_own_backends(clust
     for client, target in ((first, second), (second, first)):
         until(lambda client=client: {*backends(client, client)} == {*nodes})  # its own node is not external
         until(lambda client=client, target=target: backends(client, target) == [target["spec"]["nodeName"]] * 4)
+    assert {fetch(f"{second['status']['hostIP']}:{port}") for _ in range(4)} == {nodes[1]}  # the host is another node
     only_first = {"spec": {"selector": {"only": "this"}}}
     cluster.ctl("label", "pod", first["metadata"]["name"], "only=this")
     cluster.ctl("patch", "service", "local", "-p", json.dumps(only_first))

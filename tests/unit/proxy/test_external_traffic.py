@@ -215,17 +215,19 @@ async def test_a_health_port_that_moves_to_another_service_stays_open(monkeypatc
         address = sock.getsockname()
         monkeypatch.setattr("knarr.proxy.userspace.health_ports.listen", lambda *_: sock)
         ports = HealthPorts()
-        ports.replace("default/old", 30000, 1)
+        ports.replace("default/old", 30000, {"0.0.0.0": 1})
         await asyncio.sleep(0)
-        ports.replace("default/new", 30000, 2)  # changes are applied in the order of the Services' names
-        ports.replace("default/old", 0, 0)
+        ports.replace(
+            "default/new", 30000, {"0.0.0.0": 7, "127.0.0.1": 2}
+        )  # changes are applied in the order of the Services' names
+        ports.replace("default/old", 0, {})
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /healthz HTTP/1.1\r\n\r\n")
         async with asyncio.timeout(20):
             received = await reader.read()
         writer.close()
         serving = ports._ports[30000].serving
-        ports.replace("default/new", 0, 0)
+        ports.replace("default/new", 0, {})
         await asyncio.wait([serving])
     assert b'"name": "new"' in received
     assert b'"localEndpoints": 2' in received

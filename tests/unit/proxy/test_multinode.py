@@ -11,8 +11,14 @@ from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.executors import kernel_supports
 from knarr.proxy.kernel.client_groups import client_groups
 from knarr.proxy.planning.balancer import Balancer
-from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners
-from knarr.proxy.planning.services import Listener
+from knarr.proxy.planning.multinode import (
+    LocalNode,
+    count_ready_by_node,
+    plan_local_listeners,
+    plan_node_ports,
+    without_kernel,
+)
+from knarr.proxy.planning.services import Listener, plan_outside
 
 NODES = [
     LocalNode("a", "north", "10.244.0.0/24"),
@@ -82,3 +88,39 @@ def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.Monkey
     hollow = [LocalNode(f"hollow-{number}") for number in range(1000)]
     assert backends_for(plan(LOCAL, slices(("a", "")), [NODES[0], *hollow]), "10.244.0.9") == {"a"}
     assert len(planned) == 2
+
+
+ADDRESSED = [
+    LocalNode("a", pods="10.244.0.0/24", address="192.0.2.2"),
+    LocalNode("b", pods="10.244.1.0/24", address="10.244.1.254"),
+]
+LOCAL_NODE_PORT = text_format.Parse(
+    'spec { type: "NodePort" externalTrafficPolicy: "Local" ports { port: 80 nodePort: 30080 } }', Service()
+)
+
+
+def plan_external(pods: list[EndpointSlice]) -> list[Listener]:
+    outside = plan_outside(LOCAL_NODE_PORT, pods, None, {"a", "b"})
+    return plan_node_ports(outside, LOCAL_NODE_PORT, pods, None, ADDRESSED)
+
+
+def test_another_computer_reaches_only_the_pods_of_the_node_that_it_asks() -> None:
+    pods = slices(("b", ""))
+    remote = {item.address: [pod.node for pod in item.backends] for item in plan_external(pods) if not item.node_pods}
+    assert remote == {"0.0.0.0": [], "10.244.1.254": ["b"]}
+    assert count_ready_by_node(LOCAL_NODE_PORT, pods, None, ADDRESSED) == {"0.0.0.0": 0, "10.244.1.1": 1}
+
+
+@pytest.mark.parametrize(
+    ("client", "at_first", "at_second"),
+    [("198.51.100.2", "a", "b"), ("127.0.0.1", "ab", "b"), ("10.244.0.9", "ab", "b"), ("10.244.1.2", "a", "ab")],
+)
+def test_without_the_kernel_a_local_node_port_gives_other_nodes_pods_only_to_its_own_clients(
+    client: str, at_first: str, at_second: str
+) -> None:
+    pods = slices(("a", ""), ("b", ""))
+    first, second = without_kernel(
+        [*plan_local_listeners(LOCAL_NODE_PORT, pods, None, ADDRESSED), *plan_external(pods)]
+    )
+    assert (first.address, second.address) == ("0.0.0.0", "10.244.1.1")
+    assert (backends_for(first, client), backends_for(second, client)) == (set(at_first), set(at_second))
