@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterator
 type Kind = tuple[int, int]
 """The level and the number of a socket option or of a control message."""
 type Control = tuple[Kind, bytes]
+type Arrival = tuple[int, str, str]
+"""The index and the address of the interface that has received a datagram, and the address to which it was sent."""
 
 _IP, _IPV6 = socket.IPPROTO_IP, socket.IPPROTO_IPV6
 PASSCRED, CREDENTIALS = (socket.SOL_SOCKET, 16), (socket.SOL_SOCKET, 2)
@@ -52,21 +54,28 @@ def encode(messages: list[Control], room: int = 1 << 20) -> tuple[bytes, bool]:
     return data, is_truncated
 
 
-def received(messages: list[Control], requested: Collection[Kind], local: str) -> list[Control]:
-    """Return what a container must see of a datagram's control messages. It was sent to the address ``local``."""
-    is_v6 = ":" in local
-    packed = socket.inet_pton(socket.AF_INET6, local if is_v6 else f"::ffff:{local}")
+def received(messages: list[Control], requested: Collection[Kind], arrival: Arrival) -> list[Control]:
+    """Return what a container must see of a datagram's control messages."""
+    index, *ips = arrival
+    is_v6 = ":" in ips[0]
+    local, destination = (socket.inet_pton(socket.AF_INET6, ip if is_v6 else f"::ffff:{ip}") for ip in ips)
     shown = []
     for kind, content in messages:
         if kind == _PKTINFO_6:
-            shown.append((kind, packed + content[16:]))
+            shown.append((kind, destination + _INT.pack(index)))
         elif kind == _PKTINFO:
-            shown += [] if is_v6 else [(kind, content[:4] + packed[12:] * 2)]
+            shown += [] if is_v6 else [(kind, _INT.pack(index) + local[12:] + destination[12:])]
         elif is_v6 and (real := next((own for own, carrier in _OVER_IPV4.items() if carrier == kind), None)):
             shown.append((real, content.ljust(_INT.size, b"\0")))
         else:
             shown.append((kind, content))
     return [(kind, content) for kind, content in shown if kind not in _ASKED_BY or _ASKED_BY[kind] in requested]
+
+
+def chosen_interface(messages: list[Control]) -> tuple[bytes, int] | None:
+    """Return the source address and the interface's index that IP_PKTINFO asks for, if the messages include it."""
+    content = dict(messages).get(_PKTINFO, b"")
+    return (content[4:8], _INT.unpack_from(content)[0]) if len(content) >= 8 else None
 
 
 def to_send(messages: list[Control], is_v6: bool) -> list[Control]:

@@ -70,9 +70,9 @@ def show_credentials(thread: Thread, message: int) -> None:
 
 
 def receive(
-    thread: Thread, fd: int, known: Socket, message: int, flags: int, local_for: Callable[[bytes], str]
+    thread: Thread, fd: int, known: Socket, message: int, flags: int, arrival_of: Callable[[bytes], ancillary.Arrival]
 ) -> Steps:
-    """Execute recvmsg(2) on a UDP socket. ``local_for`` returns the local address, given the sender's real address."""
+    """Execute recvmsg(2) on a UDP socket. ``arrival_of`` is called with the sender's real address."""
     if not known.has_carriers:
         for request in known.requests & ancillary.CARRIERS.keys():
             yield from set_option(thread, fd, *ancillary.CARRIERS[request], LENGTH.pack(1))
@@ -89,7 +89,7 @@ def receive(
     real_sender = memory.read(thread.tid, sender, LENGTH.unpack_from(header, _NAME_LENGTH_AT)[0])
     _, length, flags = _CONTROL.unpack_from(header)
     messages = [found for _, found in ancillary.decode(memory.read(thread.tid, control, length))]
-    shown = ancillary.received(messages, known.requests, local_for(real_sender))
+    shown = ancillary.received(messages, known.requests, arrival_of(real_sender))
     data, is_truncated = ancillary.encode(shown, room if address else 0)
     if data:
         memory.write(thread.tid, address, data)

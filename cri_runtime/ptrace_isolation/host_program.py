@@ -14,6 +14,7 @@ from contextlib import suppress
 from knarr.cri_runtime.linux import bpf, ptrace
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.ptrace_isolation import loader
+from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
 from knarr.cri_runtime.ptrace_isolation.injection import InjectingTracer
 from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.network import Network
@@ -59,12 +60,13 @@ def _trace(pid: int, scratch: int, address_table: str, channel: socket.socket) -
     os.setsid()
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
     threads = Threads(Peers(os.devnull))
-    sockets = MessagingSockets(Network("", address_table), HostUnixNames(), b"")
+    tracer = _AddressTracer(threads, {name: call.handler for name, call in _CALLS.items()})
+    network = Network("", address_table)
+    sockets = MessagingSockets(network, HostUnixNames(), b"", DatagramRelay(network, tracer.send_on_errand))
     # The kernel checks all permissions, so the handlers must check none.
     credentials = Credentials(0, 0, ()).changed(effective=ALL_CAPABILITIES)
     thread = Thread(pid, credentials, Container(None, None, None, sockets, is_native=True), threads)  # type: ignore[arg-type]
     thread.scratch.address = scratch
-    tracer = _AddressTracer(threads, {name: call.handler for name, call in _CALLS.items()})
     with channel:
         channel.send(b"%d" % os.getpid())
         channel.recv(1)

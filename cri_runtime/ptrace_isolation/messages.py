@@ -7,7 +7,9 @@ import time
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from knarr.cri_runtime.ptrace_isolation import ancillary, control_messages
+from knarr.cri_runtime.ptrace_isolation import ancillary, control_messages, interfaces, multicast
+from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
+from knarr.cri_runtime.ptrace_isolation.multicast import NO_CHOICE, Choice
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Socket
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     MESSAGE_BYTES,
@@ -30,7 +32,7 @@ from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
-from knarr.network.loopback.addresses import LOCALHOST
+from knarr.network.loopback.addresses import LOCALHOST, RELAY
 from knarr.network.loopback.cluster import REFUSED
 
 _NAME = struct.Struct("=QI")
@@ -44,13 +46,17 @@ class MessagingSockets(RoutedSockets):
 
     _has_requests = False
     """Whether any socket has asked for ancillary data that needs translation. Few programs do."""
+    _members: frozenset[int] = frozenset()
+    """The inode numbers of the sockets that have joined a multicast group."""
 
     def set_option(
         self, thread: Thread, fd: int, level: int, option: int, address: int, size: int, *_: int
     ) -> int | None:
-        """Handle setsockopt(2) for IPV6_V6ONLY, and for the options that ask for ancillary data."""
-        if (request := (level & INT, option & INT)) not in ancillary.REQUESTS:
+        """Handle setsockopt(2) for IPV6_V6ONLY, multicast, broadcast and the options that ask for ancillary data."""
+        if (request := (level & INT, option & INT)) == (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
             return self._set_v6_only(thread, fd, address)
+        if request not in ancillary.REQUESTS:
+            return None if self._network.is_host else self._set_group_option(thread, fd, *request, address, size)
         known = self._known(thread, fd)
         is_on = any(memory.read(thread.tid, address, min(size & INT, LENGTH.size)))
         known.requests = known.requests | {request} if is_on else known.requests - {request}
@@ -58,7 +64,21 @@ class MessagingSockets(RoutedSockets):
         self._has_requests = True
         return None
 
-    def _recipient(self, thread: Thread, fd: int, stack: ExitStack, data: bytes, flags: int) -> Injection[bytes]:
+    def _set_group_option(
+        self, thread: Thread, fd: int, level: int, option: int, address: int, size: int
+    ) -> int | None:
+        known, netns = self._known(thread, fd), self._network.netns
+        if option in multicast.JOINS and known.inode not in self._members:
+            closed = self._members and self._members - open_sockets(thread.table)
+            for inode in closed:
+                multicast.forget(netns, inode)
+            self._members = self._members - closed | {known.inode}
+        value = memory.read(thread.tid, address, min(size & INT, multicast.OPTION_BYTES_MAX))
+        return multicast.set_option(netns, known, level, option, value)
+
+    def _recipient(
+        self, thread: Thread, fd: int, stack: ExitStack, data: bytes, flags: int, choice: Choice = NO_CHOICE
+    ) -> Injection[bytes]:
         """Translate the address of a send call, and prepare the socket if the call also connects or binds it."""
         network = self._network
         if self._is_netlink(thread, fd, data):
@@ -73,7 +93,7 @@ class MessagingSockets(RoutedSockets):
             name = yield from real_name(thread, fd)
             if (local := parse(name)) and not local[1]:
                 yield from self._bind(thread, fd, known, name, *local)
-        translated = yield from self._destination(thread, fd, stack, data, None)
+        translated = yield from self._destination(thread, fd, stack, data, None, choice)
         if kind == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
             yield from self._prepare_connection(thread, fd, known, data, translated)
         return translated
@@ -93,7 +113,8 @@ class MessagingSockets(RoutedSockets):
             requested = data = b""
             if all(name := _NAME.unpack_from(header)):
                 requested = read_address(thread, *name)
-                data = yield from self._recipient(thread, fd, stack, requested, flags)
+                choice = ancillary.chosen_interface(control_messages.read(thread, header)) or NO_CHOICE
+                data = yield from self._recipient(thread, fd, stack, requested, flags, choice)
                 header = _NAME.pack(thread.scratch.put(data), len(data)) + header[_NAME.size :]
             if control_messages.needs_translation(thread, header):
                 header = self._with_real_control(thread, fd, header, requested, data)
@@ -132,8 +153,8 @@ class MessagingSockets(RoutedSockets):
         requests = known.requests if known else frozenset()
         may_be_udp = requests and ancillary.PASSCRED not in requests and not self._network.is_host
         if known and may_be_udp and (yield from type_of(thread, fd, known)) == socket.SOCK_DGRAM:
-            local_for = partial(self._local_for, known)
-            result = yield from control_messages.receive(thread, fd, known, message, flags, local_for)
+            arrival_of = partial(self._arrival_of, known)
+            result = yield from control_messages.receive(thread, fd, known, message, flags, arrival_of)
         else:
             result = yield "recvmsg", fd, message, flags
         if result >= 0 and address:
@@ -143,12 +164,17 @@ class MessagingSockets(RoutedSockets):
                 control_messages.show_credentials(thread, message)
         return result
 
-    def _local_for(self, known: Socket, sender: bytes) -> str:
-        """Return the container's address to which the sender with this real address has sent a datagram."""
-        if (local := parse(known.local)) and local[0] not in WILDCARDS:
-            return local[0]
-        shown = parse(known.peer or self._shown(sender, is_sender=True))
-        return self._network.own_address(shown[0]) if shown else LOCALHOST
+    def _arrival_of(self, known: Socket, sender: bytes) -> ancillary.Arrival:
+        """Return where a datagram from the sender with this real address has arrived in the container."""
+        network, real = self._network, parse(sender)
+        group = network.connections.origin_of(real[1])[1] if real and real[0] == RELAY else ""
+        if (bound := parse(known.local)) and bound[0] not in (*WILDCARDS, group):
+            local = bound[0]
+        else:
+            shown = parse(known.peer or self._shown(sender, is_sender=True))
+            local = network.own_address(shown[0]) if shown else LOCALHOST
+        index = next((row.index for row in interfaces.read(network.netns) if socket.inet_ntoa(row.ip) == local), 1)
+        return index, local, group or local
 
     def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, timeout: int, *_: int) -> Steps:
         deadline = float("inf")
@@ -175,9 +201,10 @@ class MessagingSockets(RoutedSockets):
             if not (parse(data) or data.startswith(UNIX)):
                 return
             known = self._known(thread, fd)
-            recipient = known.recipients.get(parse(data) or REFUSED)
+            real = parse(data) or REFUSED
+            recipient = known.recipients.get(real)
             shown = known.peer or (pack(data, *recipient) if recipient else self._shown(data, is_sender=True))
-            if parse(data) and not (known.peer or recipient or self._network.is_host):
+            if parse(data) and not (known.peer or recipient or self._network.is_host or real[0] == RELAY):
                 remember(known.senders, shown, data)
             if shown != data:  # Go looks for a zero byte instead of using the length, so erase the real address
                 memory.write(thread.tid, address, shown.ljust(len(data), b"\0")[:room])

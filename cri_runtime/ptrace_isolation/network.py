@@ -39,6 +39,7 @@ LOCALHOST_6, DNS_ADDRESS = "::1", "127.0.0.11"
 _HOST_ADDRESS = f"{HOST_PREFIX}1"
 """The address to which traffic for the gateway of a Docker network goes."""
 WILDCARDS = ("0.0.0.0", "::")
+_EVERYONE = "255.255.255.255"
 _SOCKETS_MAX = 20_000
 _PEER_6 = "0.0.0.1"
 """What stands for the peer ::1 when a UDP socket is registered."""
@@ -52,7 +53,7 @@ class Socket:
     __slots__ = (
         *("destination", "has_carriers", "hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link"),
         *("listens_since", "local", "on_host", "options", "peer", "real_port", "recipients", "requests", "senders"),
-        *("source", "target", "type"),
+        *("leaves_pod", "loops_back", "may_broadcast", "multicast_ip", "sharing", "source", "target", "type"),
     )
 
     def __init__(self, inode: int) -> None:
@@ -64,7 +65,7 @@ class Socket:
         self.real_port = 0
         """The port on the host of a UDP client, whose address is not translated."""
         self.source: Endpoint | None = None
-        """The real address of a TCP client that the tracer has bound."""
+        """The real address of a client that the tracer has bound to the loopback interface."""
         self.target = b""
         """The real address of the peer."""
         self.link: Link | None = None
@@ -77,11 +78,18 @@ class Socket:
         """SOCK_STREAM or SOCK_DGRAM, or 0 if it is not known yet."""
         self.is_v6_only = False
         self.is_bind_deferred = False
-        """Whether the container has bound the socket to port 0, and the tracer has postponed the real bind(2).
+        """Whether the container has bound this TCP socket, and the tracer has postponed the real bind(2).
 
         The bind is postponed because the socket may yet connect to another host, which it could not reach from a
         loopback address.
         """
+        self.sharing: tuple[int, ...] | None = None
+        """Which of SO_REUSEADDR and SO_REUSEPORT were on at bind(2). It is None for a TCP socket on port 0."""
+        self.may_broadcast = False
+        self.loops_back = self.leaves_pod = True
+        """Whether the socket's multicast datagrams reach its own pod, and other pods."""
+        self.multicast_ip = bytes(4)
+        """The address of the interface that the container has chosen for multicast."""
         self.senders: dict[bytes, bytes] = {}
         """Maps the address that the container saw for each recent datagram sender to the real address on the host."""
         self.recipients: dict[Endpoint, Endpoint] = {}
@@ -136,7 +144,7 @@ class Router:
                 server = addresses.find_server(self._table, ip, port, kind)
                 require(server, errno.EHOSTUNREACH)
                 return server
-        require(not all(address.is_internal for address in own), errno.ENETUNREACH)
+        require(not (all(address.is_internal for address in own) or is_multicast(ip)), errno.ENETUNREACH)
         if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
             return _on_host(port, kind)
         # If the address belongs to a pod, that pod is on another network and is unreachable.
@@ -167,6 +175,13 @@ class Router:
         member = self._in_cluster(addresses.read_addresses(self.netns))
         return not member or ip == DNS_ADDRESS or self._policies.allow(member.ip, ip, port, kind)
 
+    def is_group(self, ip: str) -> bool:
+        """Return whether an address is one for multicast, or for broadcast on one of the pod's networks."""
+        if is_multicast(ip) or ip == _EVERYONE:
+            return True
+        may_end_subnet = ":" not in ip and socket.inet_aton(ip)[3] % 4 == 3
+        return may_end_subnet and any(own.is_broadcast(ip) for own in addresses.read_addresses(self.netns))
+
     def is_isolated(self) -> bool:
         """Return whether the pod has no network, or only internal networks."""
         return all(address.is_internal for address in addresses.read_addresses(self.netns))
@@ -180,6 +195,8 @@ class Network(Router):
         self.sockets: dict[int, Socket] = {}
         self._sockets_max = _SOCKETS_MAX
         self._counter = int.from_bytes(os.urandom(3))
+        self._promised: dict[int, list[tuple[str, Socket]]] = {}
+        """For each TCP port, the sockets that have asked for it with a postponed bind(2), and their IP addresses."""
         self.connections = Connections(table)
         self.connections.reserve_space()
 
@@ -219,6 +236,8 @@ class Network(Router):
         if ip == LOCALHOST_6 or (ip == "::" and known.is_v6_only):
             return IPV6
         require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
+        if known.type == socket.SOCK_DGRAM and self.is_group(ip):
+            return addresses.bind_group(self.netns, self.site, ip, port)
         bound = self._bindings_with(ip, port, known.type)
         return LOOPBACK if ip == LOCALHOST else OWN[bound.index(ip)] if bound else ANY
 
@@ -232,8 +251,8 @@ class Network(Router):
         return bound if ip in bound else [*bound[: len(OWN) - 1], ip]
 
     def require_own(self, ip: str) -> None:
-        """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that the pod lacks, and is not a multicast address."""
-        if not (":" in ip or is_local(ip) or socket.inet_aton(ip)[0] >= 224):
+        """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that the pod lacks, and is not that of a group."""
+        if not (":" in ip or is_local(ip) or self.is_group(ip)):
             require(any(ip == own.ip for own in addresses.read_addresses(self.netns)), errno.EADDRNOTAVAIL)
 
     def prepare_binding(self, ip: str, port: int, kind: int) -> Callable[[int], None]:
@@ -262,6 +281,20 @@ class Network(Router):
         specific = set(OWN[: len(addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split())])
         for other in (others | specific if ip in WILDCARDS and scope == ANY else others - specific) - {scope}:
             require(not is_taken(addresses.endpoint(self.site, port, other), kind), errno.EADDRINUSE)
+
+    def promise(self, ip: str, port: int, known: Socket, find_open: Callable[[], Container[int]]) -> None:
+        """Do the checks of bind(2) for a TCP socket without binding it, and keep the port for it. Raises EADDRINUSE."""
+        on_host = addresses.endpoint(self.site, port, self.scope_of(ip, port, known))
+        error = addresses.bind_error(on_host, known.type, known.sharing)
+        require(not error, error or 0)
+        others = [(other_ip, other) for other_ip, other in self._promised.get(port, ()) if other.is_bind_deferred]
+        kept = find_open() if others else ()
+        others = [(other_ip, other) for other_ip, other in others if other.inode in kept]
+        for other_ip, other in others:
+            overlaps = ip == other_ip or ip in WILDCARDS or other_ip in WILDCARDS
+            is_shared = {*(known.sharing or ())} & {*(other.sharing or ())}
+            require(is_shared or not (overlaps and _versions(ip, known) & _versions(other_ip, other)), errno.EADDRINUSE)
+        self._promised[port] = [*others, (ip, known)]
 
     # --- clients
 
@@ -344,6 +377,13 @@ class Network(Router):
         own = addresses.read_addresses(self.netns)
         return [(row.ip, ip, site) for row in own if (ip := self._peer_on(row, site))]
 
+    def neighbor(self, own_ip: str, site: int) -> str:
+        """Return the address of the running pod ``site`` in the subnet of ``own_ip``, or "" if it has none."""
+        gateway = next((row.gateway for row in addresses.read_addresses(self.netns) if row.ip == own_ip), "")
+        ip = addresses.ip_of(self._table, site, gateway)
+        server = addresses.find_server(self._table, ip, 0, socket.SOCK_DGRAM) if ip else None
+        return ip if server and server[1] == site else ""
+
     def _peer_on(self, own: addresses.Address, site: int) -> str:
         """Return the IP address of the pod ``site`` on the network of the address ``own``, or "" if it has none."""
         ip = addresses.ip_of(self._table, site, own.gateway)
@@ -384,6 +424,8 @@ class Network(Router):
 
     def shown_sender(self, ip: str, port: int) -> Endpoint:
         """Like :meth:`shown`, but for the sender of a datagram, which may be a pod's client with a real port."""
+        if ip == addresses.RELAY:
+            return self.connections.origin_of(port)[0]
         site, peer, _ = self.connections.claim_of_port(port) if ip == LOCALHOST else (0, "", False)
         if self.is_host:
             return self.shown(ip, port)
@@ -424,6 +466,11 @@ def _is_on_host(ip: str) -> bool:
     return addresses.bind_error((ip, 0), socket.SOCK_DGRAM) != errno.EADDRNOTAVAIL
 
 
+def _versions(ip: str, known: Socket) -> set[int]:
+    """Return the IP versions whose traffic reaches a socket that is bound to ``ip``."""
+    return {4} if ":" not in ip else {4, 6} if ip == "::" and not known.is_v6_only else {6}
+
+
 def _localhost_versions(ip: str, scope: int) -> list[int]:
     """Return the IP versions over which a socket that is bound to ``ip`` is reachable as localhost.
 
@@ -435,3 +482,8 @@ def _localhost_versions(ip: str, scope: int) -> list[int]:
 def is_local(ip: str) -> bool:
     """Return whether a destination is on the localhost of the pod that uses it."""
     return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS
+
+
+def is_multicast(ip: str) -> bool:
+    """Return whether an IPv4 or IPv6 address is that of a multicast group."""
+    return ip.startswith("ff") and ip[4:5] == ":" if ":" in ip else 224 <= socket.inet_aton(ip)[0] < 240

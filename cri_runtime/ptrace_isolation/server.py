@@ -11,6 +11,7 @@ from contextlib import suppress
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
 from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, ipc, netlink
+from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
@@ -91,7 +92,8 @@ class _Served:
         originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
         views = ProcViews(paths, sysctls, processes, network, unix)
         self._files = UnionFiles(paths, listings, originals, views, Watches(self._threads))
-        sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"")
+        self._relay = DatagramRelay(network, self._tracer.send_on_errand)
+        sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"", self._relay)
         self._container = Container(paths, self._files, processes, sockets, is_native=False)
 
     def run(self, sock: socket.socket) -> None:
@@ -101,9 +103,11 @@ class _Served:
             loop.watch(self._netlink.socket.fileno(), self._netlink.serve)
             changes = disconnection.listen(self._network.netns)
             loop.watch(changes.fileno(), lambda _: self._on_changed_networks(changes))
+            loop.watch(self._relay.events.fileno(), self._relay.serve)
             own_sockets = [self._netlink.socket, changes]
         try:
             loop.run()
+            self._relay.serve()  # the container may have exited right after it has sent
         finally:
             for tid in self._threads.traced:
                 with suppress(ProcessLookupError):

@@ -6,10 +6,12 @@ import socket
 import stat
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
-from knarr.cri_runtime.ptrace_isolation import interfaces, netlink
+from knarr.cri_runtime.ptrace_isolation import datagram_relay, interfaces, multicast, netlink
+from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
+from knarr.cri_runtime.ptrace_isolation.multicast import NO_CHOICE, Choice
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Network, Socket, is_local
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
@@ -52,15 +54,16 @@ from knarr.network.loopback.cluster import REFUSED
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
 _HOSTS_MAX = 32
-_SOCKET_TYPE, _SO_REUSEPORT = 0xF, 15
+_SOCKET_TYPE, _SO_REUSEPORT, _SO_ATTACH_REUSEPORT_CBPF = 0xF, 15, 51
 
 
 class RoutedSockets:
     """Implements the protocol ``Sockets`` on the host's loopback addresses, together with ``messages.py``."""
 
-    def __init__(self, network: Network, unix: UnixNames, netlink_address: bytes) -> None:
+    def __init__(self, network: Network, unix: UnixNames, netlink_address: bytes, relay: DatagramRelay) -> None:
         self._network = network
         self._unix = unix
+        self._relay = relay
         self._netlink_address = netlink_address
 
     def _known(self, thread: Thread, fd: int) -> Socket:
@@ -108,9 +111,12 @@ class RoutedSockets:
         return interfaces.control(self._network.netns, thread, request & INT, address)
 
     def _destination(
-        self, thread: Thread, fd: int, stack: ExitStack, data: bytes, file: File | None
+        self, thread: Thread, fd: int, stack: ExitStack, data: bytes, file: File | None, choice: Choice = NO_CHOICE
     ) -> Injection[bytes]:
-        """Translate the destination address of a connect or send call into the corresponding address on the host."""
+        """Translate the destination address of a connect or send call into the corresponding address on the host.
+
+        ``choice`` is the interface that the call's ancillary data names.
+        """
         if isinstance(file, LayerFile):
             return short_address(stack, file.node.host)
         if data.startswith(UNIX):
@@ -122,6 +128,9 @@ class RoutedSockets:
         kind = yield from type_of(thread, fd, known)
         if network.is_host:
             return (yield from self._destination_of_host(thread, fd, known, data, endpoint))
+        if kind == socket.SOCK_DGRAM and network.is_group(endpoint[0]):
+            via = multicast.interface_to(network.netns, known, endpoint[0], choice)
+            return (yield from self._through_relay(thread, fd, known, data, endpoint, via))
         # If this is a reply to a recent sender, use that sender's real address. network.route() could refuse the
         # reply: a sender on the host appears to have the gateway's address, which an internal network lacks.
         sender = parse(known.senders.get(pack(data, *endpoint), b""))
@@ -130,6 +139,13 @@ class RoutedSockets:
             require(kind == socket.SOCK_DGRAM, errno.ETIMEDOUT)
             return pack(data, LOCALHOST, network.site)
         on_host = sender or network.route(*endpoint, kind)
+        if kind == socket.SOCK_DGRAM and not (on_host or is_local(endpoint[0]) or ":" in endpoint[0]):
+            try:
+                needs_relay = datagram_relay.is_needed(known, endpoint)
+            except PermissionError:  # a router would not forward a broadcast to the host's network either
+                return pack(data, LOCALHOST, network.site)
+            if needs_relay:
+                return (yield from self._through_relay(thread, fd, known, data, endpoint, None))
         if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host) and not sender:
             known.recipients.pop(on_host, None)
             if not is_local(endpoint[0]):  # the reply must seem to come from there, which may be a Service's address
@@ -148,14 +164,21 @@ class RoutedSockets:
             # Make the connection fail with ECONNREFUSED, by redirecting it to a port that the pod's supervisor has
             # bound but does not listen on.
             return pack(data, LOCALHOST, network.site)
-        options = network.password if scope else b""
-        if kind == socket.SOCK_DGRAM and known.options != options:
-            yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
-            known.options = options
+        if kind == socket.SOCK_DGRAM:
+            yield from _set_ip_options(thread, fd, known, network.password if scope else b"")
         if kind == socket.SOCK_DGRAM and known.on_host and not scope and ":" not in host[0] and host not in known.hosts:
             known.hosts = [host, *known.hosts][:_HOSTS_MAX]
             yield from self._require_password(thread, fd, known)
         return pack(data, *on_host) if on_host else data
+
+    def _through_relay(
+        self, thread: Thread, fd: int, known: Socket, like: bytes, to: Endpoint, via: interfaces.Interface | None
+    ) -> Injection[bytes]:
+        """Prepare a UDP socket to send to another host or to a group, and return the real address for that."""
+        yield from self._learn_port(thread, fd, known)
+        self._network.claim(known, socket.inet_ntoa(via.ip) if via else to[0])
+        yield from _set_ip_options(thread, fd, known, self._network.password)
+        return pack(like, *self._relay.address_for(thread, fd, known, to, via))
 
     def _destination_of_host(
         self, thread: Thread, fd: int, known: Socket, data: bytes, endpoint: Endpoint
@@ -178,8 +201,10 @@ class RoutedSockets:
             return
         name = yield from real_name(thread, fd)
         if parse(name) and not any(name[2:4]):
-            yield from call_with(thread, "bind", fd, pack(name, LOCALHOST, 0) if self._network.is_isolated() else name)
+            is_isolated = self._network.is_isolated()
+            yield from call_with(thread, "bind", fd, pack(name, LOCALHOST, 0) if is_isolated else name)
             name = yield from real_name(thread, fd)
+            known.source = parse(name) if is_isolated else None
         known.real_port = int.from_bytes(name[2:4]) if parse(name) else 0
 
     def _require_password(self, thread: Thread, fd: int, known: Socket) -> Steps:
@@ -232,17 +257,34 @@ class RoutedSockets:
             return result
         ip, port = endpoint
         network.require_own(ip)
-        is_loopback = ip.startswith("127.") or ip == LOCALHOST_6
+        require(not known.is_bind_deferred, errno.EINVAL)
         scope = network.scope_of(ip, port, known)
-        if kind == socket.SOCK_STREAM and not (is_loopback or port or known.local):
-            known.local, known.is_bind_deferred = pack(data, ip, network.free_port(kind)), True
-            return 0
-        is_shared = False
-        for option in (socket.SO_REUSEADDR, _SO_REUSEPORT) if kind == socket.SOCK_DGRAM else ():
-            is_shared |= bool((yield from get_option(thread, fd, option)))
-        if port and not is_shared:
+        is_stream = kind == socket.SOCK_STREAM
+        if port or not is_stream:
+            known.sharing = ()
+            for option in socket.SO_REUSEADDR, _SO_REUSEPORT:
+                known.sharing += (option,) if (yield from get_option(thread, fd, option)) else ()
+        if port and (is_stream or not known.sharing):
             network.require_free(ip, port, scope, kind)
+        if not is_stream and known.sharing and not compat.IS_GVISOR:
+            return (yield from self._bind_shared(thread, fd, known, data, ip, port))
+        # Leave it to the kernel to refuse a socket that has a port already, or that has another family.
+        if is_stream and (yield from real_name(thread, fd)).startswith(data[:2] + bytes(2)):
+            if port:
+                network.promise(ip, port, known, lambda: open_sockets(thread.table))
+            if not (ip.startswith("127.") or ip == LOCALHOST_6):
+                known.local, known.is_bind_deferred = pack(data, ip, port or network.free_port(kind)), True
+                return 0
         return (yield from self._bind(thread, fd, known, data, ip, port))
+
+    def _bind_shared(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str, port: int) -> Steps:
+        """Bind a UDP socket so that each socket that shares its port can get a copy of a multicast datagram."""
+        on_host = addresses.endpoint(self._network.site, port, self._network.scope_of(ip, port, known))
+        has_company = addresses.is_taken(on_host, known.type)
+        yield from set_option(thread, fd, socket.SOL_SOCKET, _SO_REUSEPORT, LENGTH.pack(1))
+        if (result := (yield from self._bind(thread, fd, known, like, ip, port))) == 0 and has_company:
+            yield from _steer(thread, fd, known, prefers_newest=known.sharing == (socket.SO_REUSEADDR,))
+        return result
 
     def _bind(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str, requested_port: int) -> Steps:
         network = self._network
@@ -265,6 +307,9 @@ class RoutedSockets:
 
     def listen(self, thread: Thread, fd: int, backlog: int) -> Steps:
         known = self._known(thread, fd)
+        if known.sharing is not None and _SO_REUSEPORT not in known.sharing and (local := parse(known.local)):
+            # Another socket may have begun to listen on the port since bind(2).
+            self._network.require_free(*local, self._network.scope_of(*local, known))
         is_unbound = not (known.on_host or self._network.is_host)
         family = (yield from get_option(thread, fd, SO_DOMAIN)) if is_unbound else 0
         # Bind an unbound socket first, because listen(2) would otherwise bind it to all of the host's addresses.
@@ -337,6 +382,8 @@ class RoutedSockets:
         if is_stream and translated == known.target:  # programs repeat the call to see whether they are connected
             return 0
         known.target, known.is_silenced = translated, False
+        if not is_stream and known.sharing == (socket.SO_REUSEADDR,):  # it must not get the datagrams of other peers
+            yield from _steer(thread, fd, known, prefers_newest=False)
         known.link = (
             network.link_to(known, requested, on_host) if requested and on_host and not network.is_host else None
         )
@@ -345,7 +392,10 @@ class RoutedSockets:
             known.peer = data if data.startswith(UNIX) else b""
             return 0
         known.peer = pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
-        if (
+        if known.is_bind_deferred and known.sharing is not None and (local := parse(known.local)):
+            result = yield from self._bind(thread, fd, known, data, *local)  # the container has chosen the port
+            require(result == 0, -result)
+        elif (
             is_stream
             and (known.is_bind_deferred or not known.local)
             and (addresses.scope_of(on_host) or not network.is_host)
@@ -393,7 +443,8 @@ class RoutedSockets:
                 # instead, because programs advertise the result to other containers.
                 peer = parse(known.peer)
                 if peer or not (":" in local[0] or local[0] in WILDCARDS):
-                    data = pack(data, self._network.own_address((peer or local)[0]), local[1])
+                    port = int.from_bytes(known.local[2:4]) or local[1]
+                    data = pack(data, self._network.own_address((peer or local)[0]), port)
             report(thread, data, address, size)
         return result
 
@@ -407,6 +458,19 @@ class RoutedSockets:
         # otherwise believe that every client runs as the server's user.
         require(not (compat.IS_GVISOR and PEER.unpack(real)[0] == thread.identity.pid), errno.ENOPROTOOPT)
         return answer(real, role)
+
+
+def _set_ip_options(thread: Thread, fd: int, known: Socket, options: bytes) -> Injection[None]:
+    if known.options != options:
+        yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
+        known.options = options
+
+
+def _steer(thread: Thread, fd: int, known: Socket, prefers_newest: bool) -> Injection[None]:
+    program = multicast.steering_program(known, prefers_newest)
+    value = accounts.describe_filter(program, thread.scratch.put(program))
+    with suppress(OSError):  # the kernel then chooses a socket by the sender's address
+        yield from set_option(thread, fd, socket.SOL_SOCKET, _SO_ATTACH_REUSEPORT_CBPF, value)
 
 
 def remember[K, V](recent: dict[K, V], key: K, value: V) -> None:

@@ -34,8 +34,16 @@ _LOCKING = 5, 6, 7, 36, 37, 38, 1024
 """The commands of fcntl(2) for record locks, open file description locks and leases."""
 _ANCILLARY_OPTIONS = {socket.SOL_SOCKET: [16], socket.IPPROTO_IP: [8, 12, 13], socket.IPPROTO_IPV6: [49, 51, 66]}
 """The socket options that ask for credentials, a datagram's destination, its hop limit or its traffic class."""
-_ANCILLARY_REQUESTS = [
-    ((1, level, INT), (2, option, INT)) for level, options in _ANCILLARY_OPTIONS.items() for option in options
+_GROUP_OPTIONS = {
+    socket.SOL_SOCKET: [6],
+    socket.IPPROTO_IP: [32, 33, 34, 35, 36, 39, 40, 42, 45, 46, 47],
+    socket.IPPROTO_IPV6: [17, 20, 21, 42, 45, 46, 47],
+}
+"""The socket options that allow broadcast, that control multicast, or that join or leave a multicast group."""
+_EMULATED_OPTIONS = [
+    ((1, level, INT), (2, option, INT))
+    for level, options in (*_ANCILLARY_OPTIONS.items(), *_GROUP_OPTIONS.items())
+    for option in options
 ]
 _V6_ONLY = (1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT)
 
@@ -276,7 +284,7 @@ WITH_PTRACE = _ALWAYS | _calls(
         "accept": method("sockets.accept"),
         "getsockname": method("sockets.report_name", "getsockname"),
         "getpeername": method("sockets.report_name", "getpeername"),
-        "setsockopt": Call(method("sockets.set_option"), [_V6_ONLY, *_ANCILLARY_REQUESTS]),
+        "setsockopt": Call(method("sockets.set_option"), [_V6_ONLY, *_EMULATED_OPTIONS]),
         "getsockopt": _also_when("getsockopt", _V6_ONLY),
         "socket": _also_when("socket", ((0, AF_NETLINK, INT), (2, 0, INT))),
         "ioctl": Call(method("sockets.control"), _one_of(1, 0x8900, mask=0xFFFFFF00)),

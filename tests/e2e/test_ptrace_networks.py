@@ -14,7 +14,7 @@ import docker
 import pytest
 from docker.models.containers import Container
 from docker.types import IPAMConfig, IPAMPool
-from support.rootless_host import ADDRESS, FAR, Computer
+from support.rootless_host import ADDRESS, FAR, ROUTER, Computer
 from support.waiting import until
 
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE
@@ -390,6 +390,170 @@ for address in [("{ip_of(server)}", 80), ("{GATEWAY}", 5000)] * 2:
     print(sock.recv(99).split()[0].decode())
 """
     assert execute(node.serve("client"), "python", "-Sc", script).split() == ["server", "host"] * 2
+
+
+BOUND = """
+import errno, socket, sys
+far, own = sys.argv[1], socket.gethostbyname(socket.gethostname())
+def bound(kind, ip, port, *options):
+    sock = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
+    sock.settimeout(60)
+    for option in options:
+        sock.setsockopt(socket.SOL_SOCKET, option, 1)
+    sock.bind((ip, port))
+    return sock
+def attempt(action):
+    try:
+        return action() or "ok"
+    except OSError as err:
+        return errno.errorcode.get(err.errno, "timeout")
+def call(kind, ip, port, to):
+    with bound(kind, ip, port) as sock:
+        sock.connect((f"::ffff:{far}" if ":" in ip else far, to))
+        if kind == 2:
+            sock.send(b"?")
+        answer = sock.recv(99).split()[0].decode()
+        assert sock.getsockname()[0].endswith(own) or kind == 2, sock.getsockname()
+        assert port in (0, sock.getsockname()[1]) and sock.getpeername()[1] == to
+        return answer
+for kind in 1, 2:
+    sources = [("", 7001), (own, 7002), (own, 0), ("::", 7003), ("127.0.0.1", 7004)]
+    print(*(attempt(lambda: call(kind, *source, 80)) for source in sources), attempt(lambda: call(kind, "", 7005, 9)))
+print(*{call(2, "", port, 80) for port in range(8000, 8150)})
+with bound(2, "", 7946) as gossip:
+    for peer in [(far, 80), ("127.0.0.1", 80)] * 2:
+        gossip.sendto(b"?", (far, 9))
+        gossip.sendto(b"?", peer)
+        print(gossip.recvfrom(99)[1] == peer, end=" ")
+print()
+for first, second, options in [
+    ("", "", ()), ("", own, ()), ("", "127.0.0.1", ()), ("127.0.0.1", "", ()), ("::", "", ()), (own, "127.0.0.1", ()),
+    ("", "", [socket.SO_REUSEADDR]), ("", "127.0.0.1", [socket.SO_REUSEADDR]), ("", "", [socket.SO_REUSEPORT]),
+]:
+    with bound(1, first, 9000, *options) as one:
+        def listen_twice():
+            with bound(1, second, 9000, *options) as other:
+                one.listen()
+                return attempt(other.listen).lower()
+        print(attempt(listen_twice), attempt(lambda: one.bind((first, 9001))), end=" ")
+"""
+"""Uses sockets that are bound to a port. The argument is another host, which has servers on port 80."""
+
+
+def test_a_bound_socket_reaches_other_hosts(node: Node) -> None:
+    container = node.serve("it", "udp 0.0.0.0 80")
+    assert execute(container, "python", "-Sc", BOUND, FAR).splitlines() == [  # as with dockerd
+        *["far far far far EINVAL ECONNREFUSED"] * 2,
+        "far",
+        "True " * 4,
+        "EADDRINUSE EINVAL " * 5 + "ok EINVAL " + "eaddrinuse EINVAL " * 2 + "ok EINVAL ",
+    ]
+
+
+def test_only_the_host_that_a_bound_socket_has_asked_can_answer(node: Node) -> None:
+    far = f"""
+import socket
+sock, stranger = socket.socket(type=2), socket.socket(type=2)
+sock.bind(("{FAR}", 81))
+print("ready", flush=True)
+client = sock.recvfrom(9)[1]
+for port in client[1], 7946:
+    stranger.sendto(b"stranger", ("{ADDRESS}", port))
+sock.sendto(b"answer", client)
+"""
+    node.outside(node.computer.world, far)
+    near = f"import socket; s = socket.socket(type=2); s.bind(('', 7946)); s.sendto(b'', ('{FAR}', 81))"
+    assert execute(node.serve("it"), "python", "-Sc", f"{near}; s.settimeout(60); print(s.recv(9))") == "b'answer'\n"
+
+
+GROUPS = """
+import errno, select, socket, sys
+ip = socket.inet_aton
+def listen(own, groups):
+    sockets = {}
+    first, second = groups
+    for name, bound, group in ("any1", "", first), ("any2", "", ""), ("first", first, ""), ("second", second, second):
+        sock = socket.socket(type=2)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.IPPROTO_IP, 8, 1)
+        sock.bind((bound, 7400))
+        if group and own:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, ip(group) + ip(own))
+        sockets[sock] = name
+    print("ready", flush=True)
+    heard = []
+    while True:
+        ready = select.select(sockets, [], [])[0]
+        sock = min(ready, key=lambda sock: sock.recv(99, socket.MSG_PEEK) == b"report")
+        data, [(_, _, info)], _, sender = sock.recvmsg(99, 99)
+        if data == b"report":
+            sock.sendto(" ".join([sockets[sock], *sorted(heard)]).encode(), sender)
+            continue
+        text, _, claimed = data.decode().partition(" ")
+        arrival = f"{sender[0]}:{sender[1]} {socket.inet_ntoa(info[8:])}"
+        heard.append(f"{text}>{sockets[sock]}" if arrival == claimed and info[0] > 1 else f"{data}!={arrival}")
+        sock.sendto(b"heard", sender)
+def send(own, groups, broadcasts):
+    def tell(text, to, answers, *options, port=0, connects=False):
+        with socket.socket(type=2) as sock:
+            sock.settimeout(60)
+            sock.bind(("", port))
+            for option in options:
+                sock.setsockopt(*option)
+            data = f"{text} {own}:{sock.getsockname()[1]} {to}".encode()
+            try:
+                sock.connect((to, 7400)) or sock.send(data) if connects else sock.sendto(data, (to, 7400))
+            except OSError as err:
+                print(text, errno.errorcode[err.errno])
+            for _ in range(answers):
+                sock.recv(9)
+    allowed = socket.SOL_SOCKET, socket.SO_BROADCAST, 1
+    tell("connected", groups[1], 0, connects=True)
+    tell("unjoined", "239.9.9.9", 0)
+    tell("local", groups[0], 0, (0, socket.IP_MULTICAST_TTL, 0))
+    tell("loopback", groups[0], 0, (0, socket.IP_MULTICAST_IF, ip("127.0.0.1")))
+    tell("forbidden", broadcasts[0], 0)
+    tell("host", broadcasts[1], 0, allowed)
+    tell("group", groups[0], 3, (0, socket.IP_MULTICAST_IF, ip(own)), port=7401)
+    tell("subnet", broadcasts[0], 4, allowed)
+    tell("everyone", "255.255.255.255", 4, allowed)
+def report(host):
+    with socket.socket(type=2) as sock:
+        sock.settimeout(60)
+        sock.sendto(b"report", (host, 7400))
+        print(sock.recv(999).decode())
+groups = "239.255.77.1", "224.0.0.251"
+exec(sys.argv[1])
+"""
+"""Runs its argument. Each socket of ``listen`` notes what it hears, and the newest of them answers ``report``."""
+
+
+def test_multicast_and_broadcast_reach_only_the_containers_of_the_network(node: Node) -> None:
+    for name, number in ("front", 1), ("back", 2):
+        node.client.networks.create(name, ipam=IPAMConfig(pool_configs=[IPAMPool(f"172.29.{number}.0/24")]))
+
+    def listen(network: str, own: str) -> Container:
+        command = ["python", "-Sc", GROUPS, f"listen({own!r}, groups)"]
+        container = node.client.containers.run("box", command, detach=True, network=network)
+        assert until(container.logs) == b"ready\n"
+        return container
+
+    def heard(container: Container) -> str:
+        return execute(container, "python", "-Sc", GROUPS, "report('127.0.0.1')").strip()
+
+    member, bystander, stranger = listen("front", "0.0.0.0"), listen("front", ""), listen("back", "0.0.0.0")
+    node.outside(node.computer.world, GROUPS, f"listen({ROUTER!r}, groups)")
+    broadcasts = "172.29.1.255", f"{ROUTER.rpartition('.')[0]}.255"
+    sender = node.serve("sender", network="front")
+    errors = execute(sender, "python", "-Sc", GROUPS, f"send({ip_of(sender, 'front')!r}, groups, {broadcasts})")
+    assert errors == "forbidden EACCES\n"
+    assert heard(member).split() == [  # as with dockerd
+        *("any2", "connected>any1", "connected>any2", "connected>second", "everyone>any1", "everyone>any2"),
+        *("group>any1", "group>any2", "group>first", "subnet>any1", "subnet>any2"),
+    ]
+    assert heard(bystander) == "any2 everyone>any1 everyone>any2 subnet>any1 subnet>any2"
+    assert heard(stranger) == "any2"
+    assert node.run(GROUPS, f"report({FAR!r})") == ["any2"]
 
 
 ANCILLARY = """

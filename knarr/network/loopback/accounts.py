@@ -30,7 +30,7 @@ _DIAG_ANSWER = struct.Struct("=4xH10x8x16s40xII")
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
-_IP_HEADER = 2**32 - 0x100000
+IP_HEADER = 2**32 - 0x100000
 """The special offset (SKF_NET_OFF) at which a socket filter finds a packet's IP header. Offset 0 is the UDP header."""
 _Comparison = tuple[int, int, int]
 """One test in a socket filter: the BPF instruction that loads a field, the field's offset, and the expected value."""
@@ -125,11 +125,11 @@ def socket_filter(password: bytes, peers: Sequence[Endpoint] = ()) -> bytes:
 
     ``password`` is the result of :func:`read_password`.
     """
-    choices = [[(_LOAD_WORD, _IP_HEADER + 12, _word(ip)), (_LOAD_HALF, 0, port)] for ip, port in peers]
+    choices = [[(_LOAD_WORD, IP_HEADER + 12, _word(ip)), (_LOAD_HALF, 0, port)] for ip, port in peers]
     # The password is checked after the peers, because a peer's packet may be too short for that check. The kernel drops
     # a packet if the filter reads beyond the packet's end.
     words = enumerate(struct.iter_unpack("!I", password))
-    choices.append([(_LOAD_WORD, _IP_HEADER + 20 + 4 * index, word) for index, (word,) in words])
+    choices.append([(_LOAD_WORD, IP_HEADER + 20 + 4 * index, word) for index, (word,) in words])
     return b"".join(map(_accept_if, choices)) + _INSTRUCTION.pack(_RETURN, 0, 0, 0)
 
 

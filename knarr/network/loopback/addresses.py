@@ -37,6 +37,10 @@ ANY, LOOPBACK, IPV6, DNS, NOWHERE, ALIAS = 1, 2, 3, 4, 5, 7
 """
 OWN = (ANY, *range(6, 256, 4))
 """The scopes of the servers that a pod has bound to the same port on its different IP addresses."""
+GROUPS = range(8, 256, 4)
+"""The scopes of the UDP sockets that a pod has bound to the same port of different multicast or broadcast addresses."""
+RELAY = "127.0.253.1"
+"""The address of the sockets through which the tracers relay datagrams (see ``datagram_relay.py``)."""
 CLIENTS = range(8, 256)
 """The values of X in 127.X.Y.Z, the loopback address from which a container's TCP client really connects.
 
@@ -182,6 +186,10 @@ class Address:
         first, second = (int.from_bytes(socket.inet_aton(text)) for text in (self.ip, ip))
         return not (first ^ second) >> 32 - self.prefix_length
 
+    def is_broadcast(self, ip: str) -> bool:
+        """Return whether ``ip`` is the broadcast address of this address's subnet."""
+        return self.is_neighbor(ip) and not ~int.from_bytes(socket.inet_aton(ip)) % (1 << 32 - self.prefix_length)
+
 
 def read_addresses(netns: str | os.PathLike[str]) -> list[Address]:
     """Return a pod's addresses, starting with the one that has the default route. Raises OSError."""
@@ -225,6 +233,25 @@ def find_server(table: str, ip: str, port: int, kind: int) -> Endpoint | None:
         return None
     bound = read_link(bindings_link(f"{table}/{ip}@netns", port, kind)).split() or [ip]
     return endpoint(site, port, OWN[bound.index(ip)] if ip in bound else NOWHERE)
+
+
+def bind_group(netns: str, site: int, ip: str, port: int) -> int:
+    """Return the scope for a UDP socket that is bound to a multicast or broadcast address. Raises OSError."""
+    bound = read_link(link := f"{netns}/groups-{port}").split()
+    if ip not in bound:
+        free = (at for at, scope in enumerate(GROUPS) if not is_taken(endpoint(site, port, scope), socket.SOCK_DGRAM))
+        if (index := next(free, None)) is None:
+            raise OSError(errno.ENOBUFS, "too many groups on one port")
+        bound[index : index + 1] = [ip]
+        write_link(link, " ".join(bound))
+    return GROUPS[bound.index(ip)]
+
+
+def group_receivers(netns: str, site: int, ip: str, port: int) -> list[Endpoint]:
+    """Return the real addresses of a pod's sockets that can receive a multicast or broadcast datagram."""
+    scopes = [] if read_link(bindings_link(netns, port, socket.SOCK_DGRAM)) else [ANY]
+    scopes += [GROUPS[index] for index, bound in enumerate(read_link(f"{netns}/groups-{port}").split()) if bound == ip]
+    return [endpoint(site, port, scope) for scope in scopes]
 
 
 def scope_link(netns: str | os.PathLike[str], version: int, port: int, kind: int) -> str:

@@ -25,6 +25,9 @@ _SENDER = struct.Struct("=QH4s")
 
 The file has two tables, which are indexed by the inode number and by the socket's port on the host.
 """
+_ORIGIN = struct.Struct("=4sH4s")
+"""An entry in a third table of ``senders``: the sender and the group of the datagrams that come from a relay's port."""
+_ORIGINS_AT = 2 * _SLOTS * _SENDER.size
 
 
 class Connections:
@@ -41,7 +44,7 @@ class Connections:
     def reserve_space(self) -> None:
         """Allocate the blocks of the files if possible, so that clients can still register once the disk is full."""
         with suppress(OSError):
-            os.posix_fallocate(self._senders, 0, 2 * _SLOTS * _SENDER.size)
+            os.posix_fallocate(self._senders, 0, _ORIGINS_AT + (1 << 16) * _ORIGIN.size)
             os.posix_fallocate(self._connections, 0, 2 * _SLOTS * _CONNECTION.size)
 
     def vouch(self, source: Endpoint, destination: Endpoint) -> None:
@@ -92,6 +95,17 @@ class Connections:
         """Return the site and the peer of a UDP socket. The site is 0 if the socket does not belong to a pod."""
         claimed, site, peer = self._read_claim(inode % _SLOTS)
         return (site, peer) if inode and claimed == inode else (0, "")
+
+    def note_origin(self, port: int, sender: Endpoint, group: str) -> None:
+        """Register whose datagrams a tracer relays from this port, and their multicast or broadcast address, if any."""
+        entry = _ORIGIN.pack(socket.inet_aton(sender[0]), sender[1], socket.inet_aton(group or "0.0.0.0"))
+        os.pwrite(self._senders, entry, _ORIGINS_AT + port * _ORIGIN.size)
+
+    def origin_of(self, port: int) -> tuple[Endpoint, str]:
+        """Return what :meth:`note_origin` has registered."""
+        entry = os.pread(self._senders, _ORIGIN.size, _ORIGINS_AT + port * _ORIGIN.size)
+        ip, sender_port, group = _ORIGIN.unpack(entry.ljust(_ORIGIN.size, b"\0"))
+        return (socket.inet_ntoa(ip), sender_port), socket.inet_ntoa(group) if any(group) else ""
 
     def _read_claim(self, slot: int) -> tuple[int, int, str]:
         entry = os.pread(self._senders, _SENDER.size, slot * _SENDER.size)
