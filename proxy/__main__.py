@@ -176,6 +176,12 @@ def parser() -> argparse.ArgumentParser:
         help="report of a rootless cluster's port forwarder: ports that it cannot open become events of their Services",
     )
     p.add_argument(
+        "--policy-holders-dir",
+        metavar="DIR",
+        type=Path,
+        help="record here, for the kubelets of this host, whose addresses the rules of network policies contain",
+    )
+    p.add_argument(
         "--pods-masqueraded-beyond",
         metavar="CIDR",
         default="",
@@ -278,6 +284,7 @@ def main() -> None:
             node_networks=node_networks,
             borrowed_ports=dict(options.borrow_port),
             forwarded_ports=options.forwarded_ports_file,
+            policy_holders=options.policy_holders_dir,
             more_servers=options.apiservers_file,
             kernel_path=options.kernel_path,
             pods=pods,

@@ -36,7 +36,7 @@ def _any_value(_value: object) -> bool:
 
 KERNEL_POD_CAPABILITIES: Capabilities = {
     **dict.fromkeys(("namespace", "service", "port_name", "port", "role", "affinity_s"), _any_value),
-    **dict.fromkeys(("differs", "sources", "pods_only"), _any_value),
+    **dict.fromkeys(("differs", "sources", "pods_only", "guard"), _any_value),
     "protocol": lambda protocol: protocol in ("TCP", "UDP"),
     "address": lambda address: ":" not in address and address != ANY_IPV4,
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM),

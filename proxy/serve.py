@@ -27,6 +27,7 @@ from knarr.proxy.isolation import Isolation
 from knarr.proxy.planning import manifests
 from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.planning.services import Listener
+from knarr.proxy.policy.admission import Admissions
 from knarr.proxy.policy.enforcer import Enforcer
 from knarr.proxy.status_api import SERVICE, Proxy, describe
 from knarr.proxy.userspace import dataplane
@@ -86,6 +87,7 @@ async def serve(
     engine_socket: str = "",
     node_networks: NodeNetworks | None = None,
     borrowed_ports: Mapping[int, int] | None = None,
+    policy_holders: Path | None = None,
 ) -> None:
     """Run the node's proxy until canceled; then stop accepting, drain, and remove the routes.
 
@@ -114,6 +116,7 @@ async def serve(
         engine_socket: the socket of the Docker engine, whose containers those names may lead to.
         node_networks: the published ports, if every node has its own network.
         borrowed_ports: maps ports of 127.0.0.1 to the ports to redirect them to, while no program binds them.
+        policy_holders: the directory in which to record, for kubelets, whose addresses network policies use.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: if the proxy cannot start. Nothing is left behind.
     """
@@ -133,7 +136,8 @@ async def serve(
             executors = isolation.executors(plane, kernel)
             firewall.others[kernel.name] = executors.renew
             status_server = metrics_server(partial(describe, plane))
-            proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), status_server)
+            admissions = Admissions()
+            proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane, admissions), status_server)
             async with running_server(status_server, [listen], services=[SERVICE]) as health:
                 for name in ("", SERVICE):
                     await health.set(name, health_pb2.HealthCheckResponse.NOT_SERVING)
@@ -147,7 +151,7 @@ async def serve(
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, isolation, firewall, addresses, key, executors, host_ports,
                         OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports, node_networks,
-                        borrowed_ports, engine_socket,
+                        borrowed_ports, engine_socket, admissions, policy_holders,
                     )  # fmt: skip
                 try:
                     async with TaskGroup() as tasks:
@@ -191,9 +195,12 @@ async def _watch_apiserver(
     node_networks: NodeNetworks | None,
     borrowed_ports: Mapping[int, int] | None,
     engine_socket: str,
+    admissions: Admissions,
+    policy_holders: Path | None,
 ) -> None:
     async with client, TaskGroup() as tasks:
-        enforcer = Enforcer(client, isolation.networks, isolation.packet_filter())
+        packet_filter = isolation.packet_filter()
+        enforcer = Enforcer(client, isolation.networks, packet_filter, plane.workers.deny, admissions, policy_holders)
         names = dns or ClusterDNS("")
         watch = ServiceWatch(
             client,

@@ -1,11 +1,13 @@
 """The gRPC status API: ``knarr.proxy.v1.Proxy``."""
 
 from collections import Counter
+from ipaddress import IPv4Address
 
 import grpc
 
 from knarr.processes.metrics import Text
 from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
+from knarr.proxy.policy.admission import Admissions
 from knarr.proxy.userspace.dataplane import BackendStatus, DataPlane, ListenerStatus
 from knarr.proxy.userspace.sockets import host_port
 
@@ -13,10 +15,23 @@ SERVICE = "knarr.proxy.v1.Proxy"
 
 
 class Proxy(proxy_pb2_grpc.ProxyServicer):
-    """Returns the state and the counters of the data plane."""
+    """Returns the state and the counters of the data plane, and tells kubelets when a pod's policies are in force."""
 
-    def __init__(self, plane: DataPlane) -> None:
+    def __init__(self, plane: DataPlane, admissions: Admissions) -> None:
         self._plane = plane
+        self._admissions = admissions
+
+    async def AwaitPolicies(
+        self, request: proxy_pb2.AwaitPoliciesRequest, context: grpc.aio.ServicerContext
+    ) -> proxy_pb2.AwaitPoliciesResponse:
+        """Respond once the packet filter and the data plane apply the network policies to a pod."""
+        try:
+            IPv4Address(request.address)
+        except ValueError as err:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(err))
+        await self._admissions.wait(request)
+        await self._plane.workers.sync()
+        return proxy_pb2.AwaitPoliciesResponse()
 
     async def ListListeners(
         self, request: proxy_pb2.ListListenersRequest, context: grpc.aio.ServicerContext

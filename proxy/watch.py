@@ -178,9 +178,7 @@ class ServiceWatch:
             self.renew_addresses()
             while True:
                 self._wake.clear()
-                if self._enforcer.refresh():
-                    self._enforcer.filter_bridges(self._executors.kernel.clients)
-                    self._plan_all()
+                self._dirty |= self._enforcer.refresh(self._executors.kernel.clients, self._service_keys)
                 with progress.Step("the Service loop"):
                     await self._sync_changed_services()
                 self._keep_published()
@@ -188,6 +186,7 @@ class ServiceWatch:
                 self._executors.keep()
                 self._guard_dns_ports()
                 is_done = self._enforcer.enforce()
+                self._enforcer.admit(self._executors.kernel.clients)
                 self._ingresses.wake()
                 ready.set()
                 with suppress(TimeoutError):
@@ -288,8 +287,11 @@ class ServiceWatch:
             self.host_addresses = routes.own_addresses()
             self._ingresses.wake()
 
+    def _service_keys(self) -> list[str]:
+        return [meta.key(service) for service in self._services.list()]
+
     def _plan_all(self) -> None:
-        self._dirty.update(meta.key(service) for service in self._services.list())
+        self._dirty.update(self._service_keys())
         self._wake.set()
 
     def renew_policies(self) -> None:

@@ -19,11 +19,13 @@ import socket
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from ipaddress import ip_network
 from typing import Any
 
 from knarr.installation import imports
 from knarr.network import cluster_addresses
+from knarr.network.ranges import Ranges
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
 from knarr.proxy.userspace.gate import ListenerGate
@@ -78,10 +80,12 @@ class Worker:
 
     | op | Other fields | Response |
     | --- | --- | --- |
-    | open | id, protocol, address, port, backends, policy, affinity_s, sources, by_kernel | id, error |
+    | open | id, protocol, address, port, backends, policy, affinity_s, sources, by_kernel, guard | id, error |
+    | deny | guards | none |
     | close | id | none |
     | avoid | id, address, port | none |
     | report | none | report |
+    | sync | none | an empty report |
     | share | none | none |
     | drain | grace_s | none |
 
@@ -105,6 +109,7 @@ class Worker:
         self._refused: set[tuple[Listener, str]] = set()
         self.path.on_accept = LoadReporter(self.reactor, lambda share: self._send({"load": share})).begin
         self.listeners: dict[int, Listener | DatagramListener] = {}
+        self._denied: dict[int, Ranges] = {}  # by guard
         self._is_shared = False
         self._channel = channel
         self._rng = random.Random()  # shared by all balancers: its state takes 2.5 kB
@@ -132,11 +137,23 @@ class Worker:
         listener.balancer.policy = Policy(message["policy"])
         listener.balancer.affinity_s = message["affinity_s"]
         listener.balancer.allows_hairpin = message["by_kernel"]
+        listener.balancer.denied = partial(self._denied.get, message["guard"])
         listener.balancer.update([Backend(*backend) for backend in message["backends"]])
         if isinstance(listener, DatagramListener):
             listener.drop_draining()
         self._send({"id": key, "error": ""})
         return None
+
+    def deny(self, message: dict[str, Any]) -> None:
+        """Set the client IP ranges that the listeners with the given guards refuse."""
+        for number, clients in message["guards"]:
+            self._denied.pop(number, None)
+            if clients:
+                self._denied[number] = clients
+
+    def sync(self, _message: dict[str, Any]) -> None:
+        """Confirm that all earlier commands have been executed."""
+        self._send({"report": {}})
 
     def _report_refusal(self, listener: Listener, client: str) -> None:
         if (listener, client) in self._refused or len(self._refused) >= REFUSALS_MAX:

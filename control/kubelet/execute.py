@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -43,6 +44,7 @@ from knarr.control.kubelet.fetching import fetch
 from knarr.control.kubelet.launches import Launches
 from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log
 from knarr.control.kubelet.pod_volumes import PodVolumes
+from knarr.control.kubelet.policy_gate import WAITING
 from knarr.control.kubelet.probing.hooks import HookFailed, describe_pre_stop, run_hook
 from knarr.control.kubelet.resizing import limit_pod, resize_container, resize_pod
 from knarr.control.kubelet.shared_state import PodState
@@ -73,6 +75,8 @@ class Executor:
         self._hook_ended: dict[str, asyncio.Event] = {}  # for preStop hooks, by container id
         self._stopped: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)  # by container id
         self._backoffs: Backoffs = {}
+        self._gate_lock = asyncio.Lock()
+        self._isolated_sandbox = ""
 
     async def execute(self, action: Action) -> None:
         """Execute ``action``.
@@ -156,7 +160,7 @@ class Executor:
         spec = self._spec(action.name)
         container_id = action.created or await self._create(self._pod(), spec, action)
         await self._limit_new_pod(action.sandbox_id)
-        if not self.launches.is_open(action.sandbox_id):
+        if not (await self._await_policies(action.sandbox_id) and self.launches.is_open(action.sandbox_id)):
             return
         self._link_log(action, container_id)  # first, so that a collector finds its own log as soon as it runs
         has_hook = spec.lifecycle.HasField("postStart")
@@ -173,6 +177,27 @@ class Executor:
         if has_hook:
             await self._run_post_start(spec, container_id)
             self._hook_marker(spec.name).unlink(missing_ok=True)
+
+    async def _await_policies(self, sandbox_id: str) -> bool:
+        """Wait until NetworkPolicies apply to a new sandbox. Return False if nothing should start in it any more."""
+        gate = self.services.policy_gate
+
+        def current() -> core.Pod | None:
+            sandbox = self.subject.runtime.sandbox if self.subject.runtime is not None else None
+            is_current = sandbox is not None and sandbox.id == sandbox_id and self.launches.is_open(sandbox_id)
+            return self.subject.pod if is_current else None
+
+        known = self.subject.runtime.containers if self.subject.runtime is not None else ()
+        has_run = any(container.sandbox_id == sandbox_id and container.started_s for container in known)
+        if gate is None or has_run or self._pod().spec.hostNetwork:
+            return True
+        async with self._gate_lock:  # the pod's containers share one wait
+            address = next((ip for ip in self.subject.ips if ":" not in ip), "")
+            if address and self._isolated_sandbox != sandbox_id:
+                if not await gate.wait(address, current, partial(self.subject.event, "Warning", WAITING)):
+                    return False
+                self._isolated_sandbox = sandbox_id
+        return current() is not None
 
     async def _limit_new_pod(self, sandbox_id: str) -> None:
         """Apply the pod-level limits after the first container has been created, but before it starts.

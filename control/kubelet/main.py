@@ -9,7 +9,7 @@ import logging
 import os
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -46,6 +46,7 @@ from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run
 from knarr.control.kubelet.node.kind_differences import DifferenceReporter
 from knarr.control.kubelet.node.machine import parse_capacity, read_machine, with_capacity
 from knarr.control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter, allocatable_of
+from knarr.control.kubelet.policy_gate import PolicyGate
 from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.shared_state import Services
 from knarr.control.kubelet.storage.csi.mounter import Mounter
@@ -139,6 +140,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="",
         help="addresses of the cluster DNS, comma-separated; default: pods use the node's DNS",
     )
+    add("--proxy", metavar="HOST:PORT", help="knarr's proxy, for which pods with NetworkPolicies wait; default: none")
+    add(
+        "--policy-holders-dir",
+        type=Path,
+        metavar="DIR",
+        help="with --proxy: as the proxy's flag of this name",
+    )
     add("--cluster-domain", default="cluster.local", help="domain of the cluster DNS")
     add("--resolv-conf", type=Path, default=Path("/etc/resolv.conf"), help="resolver configuration of the node")
 
@@ -160,6 +168,8 @@ async def serve(args: argparse.Namespace) -> None:
     """Run the kubelet until canceled. The pods keep running afterwards."""
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
     full_disk.set_data_directory(args.root_dir)
+    if args.proxy and not args.policy_holders_dir:
+        raise SystemExit("error: --proxy needs --policy-holders-dir")
     settings = _settings(args)
     rotated = _certificates_to_rotate(args)
     async with services(args, settings) as (shared, service_informer):
@@ -171,7 +181,8 @@ async def serve(args: argparse.Namespace) -> None:
         machine = with_capacity(read_machine(args.root_dir), args.capacity)
         network = PodNetwork(shared.runtime, args.root_dir.absolute() / "addresses") if args.shared_runtime else None
         reporter = NodeReporter(shared.client, shared.runtime, identity, machine, network=network)
-        reporter.find_policy_obstacle = bridges.find_obstacle
+        if not ptrace_mode.is_requested():  # tracers enforce policies without the kernel's packet filter
+            reporter.find_policy_obstacle = bridges.find_obstacle
         provisioner = Provisioner(shared.client, shared.recorder, args.node_name, args.root_dir.absolute() / "claims")
         components = read_records(args.components) if args.components else []
         kubelet = Kubelet(shared, reporter, provisioner, settings, components)
@@ -297,6 +308,7 @@ async def services(
         async with (
             client_of(args, "kubelet") as client,
             Http(args.host_netns) as http,
+            aclosing(PolicyGate(client, args.proxy, args.policy_holders_dir)) if args.proxy else nullcontext() as gate,
         ):
             informer: Informer[core.Service] = Informer(client, core.Service)
             plugins = Plugins(client, args.node_name, root / "plugins_registry")
@@ -316,6 +328,7 @@ async def services(
                 mounter=Mounter(client, args.node_name, plugins, root / "pods", stages),
                 devices=Devices(client, plugins, root / "pods"),
                 device_plugins=DevicePlugins(root / "device-plugins", root / "pods"),
+                policy_gate=gate,
                 cpu_weights=CpuWeights(cgroup_root, hierarchies()) if node.manages_cgroups else None,
                 service_list=informer.list,
                 runtime_name=version.runtime_name,

@@ -19,6 +19,7 @@ from knarr.control.kubelet.decisions.plan import ephemeral_specs, specs
 from knarr.control.kubelet.decisions.state import Limits, PodRuntime
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
 from knarr.control.kubelet.devices.dra import Devices
+from knarr.control.kubelet.policy_gate import PolicyGate
 from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.storage.csi.mounter import Mounter
 from knarr.control.kubelet.storage.volumes import Volumes
@@ -52,6 +53,8 @@ class Services:
     """A callback that reads the node's current resolver settings, or None if the settings are fixed."""
     logins_file: Path | None = None
     """The path of an optional Docker config.json with registry credentials for all pods."""
+    policy_gate: PolicyGate | None = None
+    """The gate at which pods wait for their NetworkPolicies, or None if knarr's proxy does not run on this host."""
 
     def node_now(self) -> Node:
         """Return the node's settings, with an up-to-date DNS configuration. Raises OSError."""

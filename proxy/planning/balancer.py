@@ -80,6 +80,8 @@ class Balancer:
         self.affinity_s = affinity_s
         self.allows_hairpin = False
         """Whether a pod that is one of the backends is always connected to itself. Set this before :meth:`update`."""
+        self.denied: Callable[[], Ranges | None] = tuple
+        """Returns the client IP ranges that no backend may serve, except that a backend may serve itself."""
         self._hairpin_slots: dict[str, Slot] = {}
         self._clock = clock
         self._rng = rng
@@ -116,6 +118,8 @@ class Balancer:
 
         The connection now counts as open, so the caller must later call either ``closed`` or ``failed``, exactly once.
         """
+        if (denied := self.denied()) and contains(denied, number(client)):
+            tried = (*tried, *(slot for slot in self._active if slot.backend.address != client))
         if self._closed:
             address = number(client)
             denying = (slot for slot in self._closed if contains(slot.backend.closed_to, address))

@@ -87,6 +87,7 @@ class Listener:
     from_outside: bool = False  # for external clients, whose source addresses must be preserved
     node_pods: str = ""  # if set, the external clients are the pods of this host outside of this CIDR (multinode.py)
     pods_only: bool = False  # serves only this host's pods, through kernel forwarding and without a socket
+    guard: int = 0  # the number under which the data plane finds the denied clients (policy/guards.py)
     by_kernel: bool = False  # the kernel executes it; only executors.py sets this
 
     @property

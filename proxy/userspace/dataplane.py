@@ -190,6 +190,7 @@ class DataPlane:
             "affinity_s": listener.affinity_s,
             "sources": listener.sources,
             "by_kernel": listener.by_kernel,
+            "guard": listener.guard,
         }
         return self.workers.open(message)
 

@@ -19,6 +19,7 @@ from typing import Any
 from knarr.concurrency.tasks import TaskGroup, gather, run_all
 from knarr.linux import procfs
 from knarr.network.cluster_addresses import addresses
+from knarr.network.ranges import Ranges
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import stop, wait_for_exit
 from knarr.streams.transport import send_nowait
@@ -85,13 +86,13 @@ class Worker:
         """Send a message to the worker as a line of JSON."""
         send_nowait(self._writer, json.dumps(message, separators=(",", ":")).encode() + b"\n")
 
-    async def report(self) -> Message:
+    async def report(self, op: str = "report") -> Message:
         """Return the worker's connection counters once it has handled all earlier messages, or {} if it dies."""
         if self._writer.is_closing():
             return {}  # ``reap`` may have run already, and then nothing would wake this caller
         response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._waiters.append(response)
-        self.send_message({"op": "report"})
+        self.send_message({"op": op})
         return await response
 
     async def messages(self) -> AsyncIterator[Message]:
@@ -147,6 +148,7 @@ class Workers:
         self._first: Worker | None = None
         self._others: list[Worker] = []
         self._shared: dict[int, Message] = {}  # the "open" message of each listener that all workers serve
+        self._denied: dict[int, Ranges] = {}  # by guard
         self._is_sharing = self._is_growing = self._is_stopping = False
 
     async def run(self) -> None:
@@ -178,6 +180,18 @@ class Workers:
         """Close a listener."""
         self._shared.pop(key, None)
         self.send_message({"op": "close", "id": key})
+
+    def deny(self, guards: dict[int, Ranges]) -> None:
+        """Set the clients that the listeners with these guards refuse."""
+        for number, clients in guards.items():
+            self._denied.pop(number, None)
+            if clients:
+                self._denied[number] = clients
+        self.send_message({"op": "deny", "guards": [*guards.items()]})
+
+    async def sync(self) -> None:
+        """Wait until every worker has handled all earlier messages."""
+        await gather([worker.report("sync") for worker in self._all()])
 
     def send_message(self, message: Message) -> None:
         """Send a message to every worker."""
@@ -211,6 +225,7 @@ class Workers:
         reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
         log.info("data plane started", extra={"worker_pid": process.pid})
         worker = Worker(process, reader, writer)
+        worker.send_message({"op": "deny", "guards": [*self._denied.items()]})
         if self._is_sharing:
             worker.send_message({"op": "share"})
         return worker

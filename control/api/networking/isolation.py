@@ -16,18 +16,12 @@ from functools import cached_property
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
-from knarr.control.api.formats.selectors import from_message
 from knarr.control.api.networking import builtin_peers
+from knarr.control.api.networking.pod_index import PodIndex, Selection, uid_of
 from knarr.network import ranges
 from knarr.network.ranges import EVERYWHERE, Ranges
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
-from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
-from knarr.protos.k8s.networking_v1_pb2 import (
-    NetworkPolicy,
-    NetworkPolicyEgressRule,
-    NetworkPolicyPeer,
-    NetworkPolicyPort,
-)
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyPort
 
 PORT_MAX = 65535
 
@@ -61,6 +55,7 @@ class Isolation:
         openings: the sets of allowed connections. Several pods can share one set.
         hosts: the nodes' addresses, which may always connect.
         permissions: maps each pod in ``egress`` to its connections to the DNS server and the ingress controller.
+        holders: maps each address that the rules treat as that of a particular pod to the pod's UID.
     """
 
     ingress: dict[int, int]
@@ -68,6 +63,7 @@ class Isolation:
     openings: tuple[Openings, ...]
     hosts: Ranges
     permissions: dict[int, frozenset[builtin_peers.Permission]] = field(default_factory=dict)
+    holders: dict[int, str] = field(default_factory=dict)
 
     def denied_by_egress(self, server: str, protocol: str, port: int) -> Ranges:
         """Return the pods that may not connect to a port of ``builtin_peers.DNS`` or ``builtin_peers.CONTROLLER``."""
@@ -127,53 +123,99 @@ def isolate(
     own: Ranges = (),
 ) -> Isolation:
     """Evaluate the policies. ``own`` lists additional addresses that belong to nodes."""
-    nodes = list(nodes)
-    namespaces = list(namespaces)
-    labels = {item.metadata.name: item.metadata.labels for item in namespaces}
-    pod_ranges = ranges.union(span for node in nodes if node.spec.podCIDR for span in ranges.network(node.spec.podCIDR))
-    permissions: dict[int, frozenset[builtin_peers.Permission]] = {}
-    cluster = _Pods(pods, namespaces)
-    places = _OpeningIndex()
-    ingress: dict[int, list[int]] = defaultdict(list)
-    egress: dict[int, list[int]] = defaultdict(list)
-    for policy in policies:
+    return Evaluation(policies, pods, namespaces, nodes, own).result()
+
+
+class _Effect(NamedTuple):
+    """What one policy allows, and the selections of pods from which that was computed.
+
+    ``ingress`` has the addresses of the pods that share each set of allowed connections. ``senders`` are the pods to
+    which ``egress`` and ``permissions`` apply.
+    """
+
+    ingress: list[tuple[list[int], Openings]]
+    senders: list[int]
+    egress: Openings
+    permissions: frozenset[builtin_peers.Permission]
+    selections: set[Selection]
+
+
+class Evaluation:
+    """Evaluates policies again as pods change, but only the policies that select these pods or have them as peers."""
+
+    def __init__(
+        self,
+        policies: Iterable[NetworkPolicy],
+        pods: Iterable[Pod],
+        namespaces: Iterable[Namespace],
+        nodes: Iterable[Node],
+        own: Ranges = (),
+    ) -> None:
+        nodes = list(nodes)
+        namespaces = list(namespaces)
+        self.policies = list(policies)
+        self.index = PodIndex(pods, namespaces)
+        self._labels = {item.metadata.name: item.metadata.labels for item in namespaces}
+        cidrs = (node.spec.podCIDR for node in nodes if node.spec.podCIDR)
+        self._pod_ranges = ranges.union(span for cidr in cidrs for span in ranges.network(cidr))
+        self._hosts = ranges.union((*own, *ranges.addresses(_addresses(nodes))))
+        self._node_ips = {node.metadata.name: node_ip for node in nodes if (node_ip := _address_among_pods(node))}
+        self._effects = [self._evaluate(policy) for policy in self.policies]
+
+    def update(self, pods: dict[int, Pod | None]) -> bool:
+        """Record which pods have these addresses now. Return whether any policy is affected."""
+        affected = set[Selection]().union(*(self.index.update(address, pod) for address, pod in pods.items()))
+        for at, effect in enumerate(self._effects):
+            if not effect.selections.isdisjoint(affected):
+                self._effects[at] = self._evaluate(self.policies[at])
+        return bool(affected)
+
+    def _evaluate(self, policy: NetworkPolicy) -> _Effect:
         spec = policy.spec
         namespace = policy.metadata.namespace
-        targets = cluster.select((namespace,), spec.podSelector).pods
+        self.index.consulted = set()
+        targets = self.index.select(frozenset([namespace]), spec.podSelector)
+        ingress = []
         if "Ingress" in spec.policyTypes:
-            rules = [(cluster.peers(getattr(rule, "from"), namespace), rule.ports) for rule in spec.ingress]
-            # A named port refers to a port of the receiver. For ingress that is the selected pod, so the result can
-            # differ from pod to pod. Pods with the same port numbers share one result.
-            known: dict[tuple[Spans, ...], int] = {}
-            for address, pod in targets:
-                spans = tuple(_resolve_port(port, pod) for _, ports in rules for port in ports)
-                if spans not in known:
-                    known[spans] = places.add(_ingress(rules, spans))
-                ingress[address].append(known[spans])
-        if "Egress" in spec.policyTypes:
-            # Here the receivers are the peers, so the result is the same for all selected pods.
-            place = places.add(opening for rule in spec.egress for opening in _egress(rule, cluster, namespace))
-            granted = frozenset(builtin_peers.permissions(policy, labels, pod_ranges))
-            for address, _ in targets:
+            rules = [(self.index.peers(getattr(rule, "from"), namespace), rule.ports) for rule in spec.ingress]
+            groups = _group_by_ports(targets, [port for _, ports in rules for port in ports])
+            ingress = [(addresses, tuple(_ingress(rules, spans))) for spans, addresses in groups.items()]
+        if "Egress" not in spec.policyTypes:
+            return _Effect(ingress, [], (), frozenset(), self.index.consulted)
+        # Here the receivers are the peers, so the result is the same for all selected pods.
+        egress = tuple(opening for rule in spec.egress for opening in _egress(rule, self.index, namespace))
+        granted = frozenset(builtin_peers.permissions(policy, self._labels, self._pod_ranges))
+        return _Effect(ingress, [*targets], egress, granted, self.index.consulted)
+
+    def result(self) -> Isolation:
+        """Combine the effects of all policies."""
+        places = _OpeningIndex()
+        ingress: dict[int, list[int]] = defaultdict(list)
+        egress: dict[int, list[int]] = defaultdict(list)
+        permissions: dict[int, frozenset[builtin_peers.Permission]] = {}
+        for effect in self._effects:
+            for addresses, openings in effect.ingress:
+                place = places.add(openings)
+                for address in addresses:
+                    ingress[address].append(place)
+            place = places.add(effect.egress)
+            granted = effect.permissions
+            for address in effect.senders:
                 egress[address].append(place)
                 permissions[address] = granted | permissions[address] if address in permissions else granted
-    # The packet filter does not see what pods send to their host, but it does see what they send to these nodes.
-    to_node = {
-        node.metadata.name: places.add([Opening(ranges.addresses([node_ip]))])
-        for node in nodes
-        if (node_ip := _address_among_pods(node))
-    }
-    if to_node:
-        for address, pod in cluster.within(EVERYWHERE):
-            if address in egress and pod.spec.nodeName in to_node:
-                egress[address].append(to_node[pod.spec.nodeName])
-    return Isolation(
-        ingress={address: places._combine(allowed) for address, allowed in ingress.items()},
-        egress={address: places._combine(allowed) for address, allowed in egress.items()},
-        openings=tuple(places.openings),
-        hosts=ranges.union((*own, *ranges.addresses(_addresses(nodes)))),
-        permissions=permissions,
-    )
+        # The packet filter does not see what pods send to their host, but it does see what they send to these nodes.
+        to_node = {name: places.add([Opening(ranges.addresses([ip]))]) for name, ip in self._node_ips.items()}
+        for address, allowed in egress.items() if to_node else ():
+            if (node := self.index.pods[address].spec.nodeName) in to_node:
+                allowed.append(to_node[node])
+        return Isolation(
+            ingress={address: places._combine(allowed) for address, allowed in ingress.items()},
+            egress={address: places._combine(allowed) for address, allowed in egress.items()},
+            openings=tuple(places.openings),
+            hosts=self._hosts,
+            permissions=permissions,
+            holders={address: uid_of(self.index.pods[address]) for address in self.index.selected()},
+        )
 
 
 class _OpeningIndex:
@@ -196,61 +238,14 @@ class _OpeningIndex:
         return self._combined[key]
 
 
-class _Selection(NamedTuple):
-    """The pods that match a selector, and their addresses."""
-
-    pods: list[tuple[int, Pod]]
-    addresses: Ranges
-
-
-class _Pods:
-    """Looks up pods by label or address.
-
-    Finished pods, host-network pods and pods without an IPv4 address are left out.
-    """
-
-    def __init__(self, pods: Iterable[Pod], namespaces: Iterable[Namespace]) -> None:
-        self._namespaces = list(namespaces)
-        self._by_namespace: dict[str, list[tuple[int, Pod]]] = defaultdict(list)
-        self._selected: dict[tuple[tuple[str, ...], bytes], _Selection] = {}
-        for pod in pods:
-            address = pod.status.podIP
-            is_finished = pod.status.phase in ("Succeeded", "Failed")
-            if address and ":" not in address and not (pod.spec.hostNetwork or is_finished):
-                self._by_namespace[pod.metadata.namespace].append((ranges.number(address), pod))
-
-    def select(self, namespaces: tuple[str, ...], selector: LabelSelector) -> _Selection:
-        key = (namespaces, selector.SerializeToString(deterministic=True))
-        if key not in self._selected:
-            parsed = from_message(selector)
-            pods = (entry for name in namespaces for entry in self._by_namespace.get(name, ()))
-            selected = [(address, pod) for address, pod in pods if parsed.matches(pod.metadata.labels)]
-            self._selected[key] = _Selection(selected, _ranges(selected))
-        return self._selected[key]
-
-    def peers(self, peers: Sequence[NetworkPolicyPeer], namespace: str) -> Ranges:
-        """Return the addresses of a rule's peers. A rule without peers means every address."""
-        if not peers:
-            return EVERYWHERE
-        blocks = (
-            builtin_peers.addresses_of(peer.ipBlock) if peer.HasField("ipBlock") else self._select_peer(peer, namespace)
-            for peer in peers
-        )
-        return ranges.union(span for addresses in blocks for span in addresses)
-
-    def within(self, addresses: Ranges) -> Iterator[tuple[int, Pod]]:
-        """Return the pods that have one of these addresses."""
-        all_pods = (entry for pods in self._by_namespace.values() for entry in pods)
-        return ((address, pod) for address, pod in all_pods if ranges.contains(addresses, address))
-
-    def _select_peer(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
-        return self.select(self._peer_namespaces(peer, namespace), peer.podSelector).addresses
-
-    def _peer_namespaces(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:
-        if not peer.HasField("namespaceSelector"):
-            return (namespace,)
-        selector = from_message(peer.namespaceSelector)
-        return tuple(item.metadata.name for item in self._namespaces if selector.matches(item.metadata.labels))
+def _group_by_ports(pods: dict[int, Pod], ports: Sequence[NetworkPolicyPort]) -> dict[tuple[Spans, ...], list[int]]:
+    """Group the receivers' addresses by the numbers of ``ports``. A named port can differ from pod to pod."""
+    if not any(map(_is_named, ports)):
+        return {tuple(_resolve_port(port, Pod()) for port in ports): [*pods]}
+    groups = defaultdict(list)
+    for address, pod in pods.items():
+        groups[tuple(_resolve_port(port, pod) for port in ports)].append(address)
+    return groups
 
 
 def _ranges(pods: Iterable[tuple[int, Pod]]) -> Ranges:
@@ -270,7 +265,7 @@ def _ingress(rules: Iterable[tuple[Ranges, Sequence[Any]]], spans: Iterable[Span
             yield from (Opening(peers, port.protocol, *span) for span in next(left))
 
 
-def _egress(rule: NetworkPolicyEgressRule, cluster: _Pods, namespace: str) -> Iterator[Opening]:
+def _egress(rule: NetworkPolicyEgressRule, cluster: PodIndex, namespace: str) -> Iterator[Opening]:
     """Yield the connections that an egress rule allows.
 
     Named ports are resolved separately for each destination pod.

@@ -285,6 +285,8 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         argv.append(f"--register-with-taints={','.join(spec.taint_texts)}")
     if settings.joined:
         argv.append("--rotate-certificates")
+    if settings.proxy or not settings.joined:
+        argv += [f"--proxy={settings.address('proxy')}", _policy_holders(cluster)]
     if settings.runtime:
         argv.append("--shared-runtime")
     if settings.keep_id and rootless_user():
@@ -387,6 +389,7 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--local-ca={cluster.layout.local_ca}",
         f"--engine-socket={cluster.layout.engine_socket}",
         f"--node-ports={settings.node_ports}",
+        _policy_holders(cluster),
         *(f"--dev-port={port}" for port in dev_ports(settings)),
         *_address_table(cluster),
     ]
@@ -432,6 +435,10 @@ def registry(cluster: LocalCluster) -> Component:
 
 def _address_table(cluster: LocalCluster) -> list[str]:
     return [f"--address-table={cluster.address_table}"] if cluster.address_table else []
+
+
+def _policy_holders(cluster: LocalCluster) -> str:
+    return f"--policy-holders-dir={cluster.layout.run / 'policy-holders'}"
 
 
 def _encryption(cluster: LocalCluster) -> list[str]:

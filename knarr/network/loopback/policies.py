@@ -32,13 +32,13 @@ class Policies:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._path = f"{cluster.table}/{FILE}"
-        self._version = 0, 0
+        self._version = 0, 0, 0
         self._rules: dict[str, Any] = {}
 
     def _current(self) -> dict[str, Any]:
         with suppress(FileNotFoundError):
             status = os.stat(self._path)
-            if self._version != (version := (status.st_ino, status.st_mtime_ns)):
+            if self._version != (version := (status.st_ino, status.st_mtime_ns, status.st_size)):
                 with open(self._path, "rb") as file:
                     self._rules = json.load(file)
                 self._version = version
