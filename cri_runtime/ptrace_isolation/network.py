@@ -27,6 +27,7 @@ from knarr.network.loopback.addresses import (
     Endpoint,
     is_taken,
 )
+from knarr.network.loopback.backends import choose_server
 from knarr.network.loopback.cluster import HOST_PREFIX, Cluster
 from knarr.network.loopback.connections import Connections
 from knarr.network.loopback.policies import Policies
@@ -125,7 +126,12 @@ class Router:
         ``kind`` is the type of the socket.
         """
         if self.is_host:
-            return self.cluster.locate(ip, port, kind)
+            server = self.cluster.locate(ip, port, kind)
+            return (
+                choose_server(self.cluster, server, lambda *_: True)
+                if server and kind == socket.SOCK_STREAM
+                else server
+            )
         if ip == DNS_ADDRESS and port == 53 and os.path.exists(f"{self.netns}/{addresses.HAS_DNS}"):
             return addresses.endpoint(self.site, port, DNS)
         if _is_resolver(ip, port) and not self.is_isolated():
@@ -158,6 +164,10 @@ class Router:
         target = self.cluster.follow(ip, port, kind)
         is_inside = self.cluster.contains(ip) and not self.cluster.is_gateway(ip)
         require(is_inside or target == (ip, port) or not member.is_internal, errno.ENETUNREACH)
+        if target[0].startswith("127.") and kind == socket.SOCK_STREAM:
+            return choose_server(
+                self.cluster, target, lambda *to: not member.is_internal and self.is_allowed(*to, kind)
+            )
         if target[0].startswith("127."):
             return target
         if target[0] == member.gateway and kind == socket.SOCK_DGRAM:

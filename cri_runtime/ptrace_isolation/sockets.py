@@ -392,6 +392,8 @@ class RoutedSockets:
             known.peer = data if data.startswith(UNIX) else b""
             return 0
         known.peer = pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
+        if not on_host[0].startswith("127."):  # a Service's backend outside the cluster, which loopback cannot reach
+            return 0
         if known.is_bind_deferred and known.sharing is not None and (local := parse(known.local)):
             result = yield from self._bind(thread, fd, known, data, *local)  # the container has chosen the port
             require(result == 0, -result)

@@ -9,15 +9,19 @@ import errno
 import os
 import socket
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from pathlib import Path
 from typing import Self
 
 from knarr.linux.addresses import can_bind
 from knarr.linux.port_holder import is_free
 from knarr.linux.redirects import ANY, Endpoint
-from knarr.network.loopback import addresses
+from knarr.network.loopback import addresses, backends
 from knarr.network.loopback.addresses import ALIAS, LOCALHOST, NOWHERE
 from knarr.network.loopback.cluster import REFUSED, Cluster, Port
+from knarr.proxy.planning.balancer import Policy
+from knarr.proxy.planning.services import Listener
 from knarr.proxy.userspace.redirects import PROTOCOLS, Claim, Redirects, candidates
+from knarr.proxy.userspace.sockets import is_host_local
 
 KINDS: dict[int, int] = {socket.IPPROTO_TCP: socket.SOCK_STREAM, socket.IPPROTO_UDP: socket.SOCK_DGRAM}
 
@@ -40,6 +44,8 @@ class TableRedirects(Redirects):
         self._table: dict[Port, addresses.Endpoint] = {}
 
     def __enter__(self) -> Self:
+        for link in Path(self._cluster.table).glob(f"*{backends.SUFFIX}"):
+            link.unlink()
         existing = self._cluster.redirects()
         self._table = {
             port: target
@@ -80,6 +86,22 @@ class TableRedirects(Redirects):
         self._claimed.update(endpoints)
         self._changed.set()
         return target
+
+    def describe(self, owner: Hashable, listener: Listener) -> None:
+        if (claim := self._claims.get(owner)) is None or listener.protocol != "TCP":
+            return
+        servers = [backend[:2] for backend in listener.backends]
+        is_open = not (listener.sources or any(backend.closed_to for backend in listener.backends))
+        is_stateless = not listener.affinity_s and listener.policy in (Policy.ROUND_ROBIN, Policy.RANDOM)
+        allows_direct = (
+            is_open and (is_stateless or len(servers) == 1) and not any(is_host_local(ip) for ip, _ in servers)
+        )
+        backends.write_backends(self._cluster.table, (self._alias_of(claim), claim.target), servers, allows_direct)
+
+    def release(self, owner: Hashable) -> None:
+        if (claim := self._claims.get(owner)) and claim.endpoints[0].protocol == socket.IPPROTO_TCP:
+            backends.write_backends(self._cluster.table, (self._alias_of(claim), claim.target), ())
+        super().release(owner)
 
     def _alias_of(self, claim: Claim) -> str:
         return self._cluster.alias_of(claim.endpoints[0].address)

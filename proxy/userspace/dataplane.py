@@ -176,6 +176,7 @@ class DataPlane:
         listener = entry.listener
         try:
             port = self.redirects.claim(entry.key, listener.address, listener.port, [listener.protocol])
+            self.redirects.describe(entry.key, listener)
         except OSError as err:
             return self._record_failure(entry, err.strerror or str(err))
         entry.sent = True

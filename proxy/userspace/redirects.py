@@ -37,6 +37,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Reques
 from knarr.linux.port_holder import is_free
 from knarr.linux.redirects import ANY, OWN_PORTS, REFUSE, Content, Endpoint
 from knarr.proxy.hosts import routes
+from knarr.proxy.planning.services import Listener
 from knarr.proxy.userspace.sockets import is_host_local
 
 log = logging.getLogger(__name__)
@@ -165,6 +166,9 @@ class Redirects:
                 self._changed.set()
                 return target
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+
+    def describe(self, owner: Hashable, listener: Listener) -> None:
+        """Learn the backends to which the redirect that ``owner`` holds currently leads."""
 
     def to_bind(self, address: str) -> str:
         """Return the IP address to bind with the port that :meth:`claim` has returned for ``address``."""
