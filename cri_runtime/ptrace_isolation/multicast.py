@@ -29,7 +29,7 @@ type Choice = tuple[bytes, int]
 
 NO_CHOICE = bytes(4), 0
 OPTION_BYTES_MAX = 264
-_BROADCAST, _INTERFACE, _TTL, _LOOP = 6, 32, 33, 34
+_BROADCAST, _DEVICE, _INTERFACE, _LOOP = 6, 25, 32, 34
 _ADD, _ADD_SOURCE, _JOIN, _JOIN_SOURCE = JOINS = 35, 39, 42, 46
 _DROP, _DROP_SOURCE, _LEAVE_SOURCE = 36, 40, 47
 _MEMBER = "member-"
@@ -50,16 +50,18 @@ def _find_interface(netns: str, choice: Choice, error: int) -> Interface:
 def interface_to(netns: str, known: Socket, ip: str, choice: Choice) -> Interface:
     """Return the interface through which a socket sends to a multicast or broadcast address."""
     require(":" not in ip, errno.ENETUNREACH)
-    require(known.may_broadcast or is_multicast(ip), errno.EACCES)
     bound = known.local[4:8] if len(known.local) == 16 else known.local[20:24]
     rows = interfaces.read(netns)
     choices = (
         *((row.ip, 0) for row in rows if row.broadcast == socket.inet_aton(ip)),
         choice,
+        (known.device_ip, 0),
         (known.multicast_ip, 0) if is_multicast(ip) else NO_CHOICE,
         *((row.ip, 0) for row in rows if row.ip == bound),
     )
-    return _find_interface(netns, next((found for found in choices if found != NO_CHOICE), choice), errno.ENETUNREACH)
+    via = _find_interface(netns, next((found for found in choices if found != NO_CHOICE), choice), errno.ENETUNREACH)
+    require(known.may_broadcast or is_multicast(ip), errno.EACCES)
+    return via
 
 
 def set_option(netns: str, known: Socket, level: int, option: int, value: bytes) -> int | None:
@@ -68,8 +70,11 @@ def set_option(netns: str, known: Socket, level: int, option: int, value: bytes)
         return 0
     if option == _BROADCAST:
         known.may_broadcast = any(value[:4])
-    elif option == _TTL:
-        known.leaves_pod = any(value[:4])
+    elif option == _DEVICE:  # the host's interface of the same name would carry the traffic to the host's network
+        ips = {b"": bytes(4), **{row.name.encode(): row.ip for row in interfaces.read(netns)}}
+        require((name := value.partition(b"\0")[0]) in ips, errno.ENODEV)
+        known.device_ip = ips[name]
+        return None if name in (b"", b"lo") else 0
     elif option == _LOOP:
         known.loops_back = any(value[:4])
     elif option == _INTERFACE:
@@ -165,7 +170,7 @@ def _receiving_pod(
     else:
         peer = network.neighbor(socket.inet_ntoa(via.ip), site)
         netns = f"{network.cluster.table}/{peer}@netns"
-        is_reached = bool(peer) and (is_broadcast or known.leaves_pod) and network.is_allowed(peer, port, known.type)
+        is_reached = bool(peer) and network.is_allowed(peer, port, known.type)
     if is_reached and not is_broadcast:
         # As on Linux, all sockets on the port receive a group's datagrams once any socket of the pod has joined it.
         wanted = {_entry(socket.inet_aton(ip), socket.inet_aton(peer), source) for source in (b"", via.ip)}

@@ -54,7 +54,7 @@ class Socket:
     __slots__ = (
         *("destination", "has_carriers", "hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link"),
         *("listens_since", "local", "on_host", "options", "peer", "real_port", "recipients", "requests", "senders"),
-        *("leaves_pod", "loops_back", "may_broadcast", "multicast_ip", "sharing", "source", "target", "type"),
+        *("device_ip", "loops_back", "may_broadcast", "multicast_ip", "sharing", "source", "target", "type"),
     )
 
     def __init__(self, inode: int) -> None:
@@ -87,10 +87,10 @@ class Socket:
         self.sharing: tuple[int, ...] | None = None
         """Which of SO_REUSEADDR and SO_REUSEPORT were on at bind(2). It is None for a TCP socket on port 0."""
         self.may_broadcast = False
-        self.loops_back = self.leaves_pod = True
-        """Whether the socket's multicast datagrams reach its own pod, and other pods."""
-        self.multicast_ip = bytes(4)
-        """The address of the interface that the container has chosen for multicast."""
+        self.loops_back = True
+        """Whether the socket's multicast datagrams reach its own pod too."""
+        self.multicast_ip = self.device_ip = bytes(4)
+        """The addresses of the interfaces that the container has chosen with IP_MULTICAST_IF and SO_BINDTODEVICE."""
         self.senders: dict[bytes, bytes] = {}
         """Maps the address that the container saw for each recent datagram sender to the real address on the host."""
         self.recipients: dict[Endpoint, Endpoint] = {}

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
-from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, ipc, netlink
+from knarr.cri_runtime.ptrace_isolation import cgroup_files, container_files, disconnection, ipc, netlink
 from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
@@ -21,6 +21,7 @@ from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
+from knarr.cri_runtime.ptrace_isolation.process_limits import UNLIMITED, ProcessLimits
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
@@ -63,9 +64,11 @@ def join(spec: Spec, sock: int, tracer_pid: int) -> None:
     answer, answering = os.pipe()
     with Held(answer), socket.socket(fileno=sock) as connection:
         with Held(answering):
-            server.join(connection, spec["process"], answering, scratch=scratch)
-        if not os.read(answer, 1):
+            server.join(connection, spec["process"], answering, scratch=scratch, rlimits=spec["process"]["rlimits"])
+        if not (reply := os.read(answer, 4096)):
             raise PermissionError(_FORBIDDEN)
+    if extra_filter := reply.removeprefix(b"+"):
+        this.install_filter(extra_filter)
 
 
 class _Served:
@@ -82,16 +85,21 @@ class _Served:
         self._netlink = None if network.is_host else netlink.Server(network.netns)
         if not network.is_host:
             container_files.show_own_interfaces(union, network.netns, spec["work"])
+        cgroup_files.add_missing(union, spec)
         union.hold_sources()
         union.directories = DirectoryCache(spec["upper"])
         paths, listings = UnionPaths(union), Listings(union)
         unix = UnixNames(network.site, paths)
-        self._processes = processes = TracedProcesses(sysctls, ipc.IpcObjects(ipc.directory_for(spec["shm"])))
         self._threads = Threads(Peers(spec["emulation"]["peers"]))
-        self._tracer = ContainerTracer(self._threads, paths, listings, processes)
+        cgroup = cgroup_files.CgroupFiles(self._threads, cgroup_files.directory_of(spec))
+        self._limits = ProcessLimits(
+            self._threads, cgroup.read_pids_max, lambda *errand: self._tracer.send_on_errand(*errand)
+        )
+        processes = TracedProcesses(sysctls, ipc.IpcObjects(ipc.directory_for(spec["shm"])), self._limits)
+        self._tracer: ContainerTracer = ContainerTracer(self._threads, paths, listings, processes, cgroup)
         originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
         views = ProcViews(paths, sysctls, processes, network, unix)
-        self._files = UnionFiles(paths, listings, originals, views, Watches(self._threads))
+        self._files = UnionFiles(paths, listings, originals, views, cgroup, Watches(self._threads))
         self._relay = DatagramRelay(network, self._tracer.send_on_errand)
         sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"", self._relay)
         self._container = Container(paths, self._files, processes, sockets, is_native=False)
@@ -123,9 +131,11 @@ class _Served:
     def _admit(self, pid: int, credentials: Credentials, fd: int, fields: dict[str, Any]) -> None:
         thread = Thread(pid, credentials, self._container, self._threads)
         thread.scratch.address = fields["scratch"]
+        for name, soft, hard in fields["rlimits"]:
+            if name == "RLIMIT_NPROC":
+                thread.directories.process_limit = soft & UNLIMITED, hard & UNLIMITED
         # If attaching fails, the requesting process gets no reply and reports the error itself.
         with Held(fd), suppress(OSError):
             self._tracer.attach(thread)
-            self._processes.main_pid = self._processes.main_pid or pid
             self._files.terminals.add(os.readlink(b"/proc/%d/fd/0" % pid))
-            os.write(fd, b"+")
+            os.write(fd, b"+" + self._limits.admit(thread))

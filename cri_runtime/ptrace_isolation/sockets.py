@@ -359,10 +359,11 @@ class RoutedSockets:
         self._known(thread, fd).is_v6_only = any(memory.read(thread.tid, address, LENGTH.size))
         return 0
 
-    def report_v6_only(self, thread: Thread, fd: int, address: int, size: int) -> int | None:
-        if not self._known(thread, fd).is_v6_only:
+    def report_option(self, thread: Thread, fd: int, level: int, address: int, size: int) -> int | None:
+        known = self._known(thread, fd)
+        if not any(value := known.multicast_ip if level == socket.IPPROTO_IP else LENGTH.pack(known.is_v6_only)):
             return None
-        report(thread, LENGTH.pack(1), address, size)
+        report(thread, value, address, size)
         return 0
 
     def connect(self, thread: Thread, fd: int, address: bytes, file: File | None) -> Steps:

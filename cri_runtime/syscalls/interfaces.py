@@ -116,6 +116,9 @@ class Processes[T](Protocol):
     def apply(self, call: str, args: list[int], index: int, target: T | None) -> Result:
         """Finish a call whose argument number ``index`` is the ID of ``target``, or an ID that was not found."""
 
+    def exchange_limit(self, thread: T, target: T, which: int, new: int, old: int) -> int | None:
+        """Finish prlimit(2) if the resource limit ``which`` is emulated. ``new`` and ``old`` are addresses, or 0."""
+
     def find(self, viewer: T, tid: int) -> T | None:
         """Return the thread that ``viewer`` knows by this ID, if there is one."""
 
@@ -138,8 +141,8 @@ class Sockets[T](Protocol):
     def open_netlink(self, thread: T, kind: int) -> Result:
         """Finish socket(2) for the protocol NETLINK_ROUTE. ``kind`` is the socket's type, with its flags."""
 
-    def report_v6_only(self, thread: T, fd: int, address: int, size: int) -> Result:
-        """Finish getsockopt(2) for IPV6_V6ONLY."""
+    def report_option(self, thread: T, fd: int, level: int, address: int, size: int) -> Result:
+        """Finish getsockopt(2) for IP_MULTICAST_IF or IPV6_V6ONLY, which ``level`` tells apart."""
 
     def bind(self, thread: T, fd: int, address: bytes) -> Result:
         """Bind a socket to an address that is not the path of a new file."""

@@ -6,6 +6,7 @@ rows, "t" is the calling thread. Calls whose names end in 32 or 64 are made only
 
 import errno
 import os
+import resource
 import socket
 from collections.abc import Callable, Iterable
 from operator import attrgetter
@@ -35,17 +36,18 @@ _LOCKING = 5, 6, 7, 36, 37, 38, 1024
 _ANCILLARY_OPTIONS = {socket.SOL_SOCKET: [16], socket.IPPROTO_IP: [8, 12, 13], socket.IPPROTO_IPV6: [49, 51, 66]}
 """The socket options that ask for credentials, a datagram's destination, its hop limit or its traffic class."""
 _GROUP_OPTIONS = {
-    socket.SOL_SOCKET: [6],
-    socket.IPPROTO_IP: [32, 33, 34, 35, 36, 39, 40, 42, 45, 46, 47],
+    socket.SOL_SOCKET: [6, 25],
+    socket.IPPROTO_IP: [32, 34, 35, 36, 39, 40, 42, 45, 46, 47],
     socket.IPPROTO_IPV6: [17, 20, 21, 42, 45, 46, 47],
 }
-"""The socket options that allow broadcast, that control multicast, or that join or leave a multicast group."""
+"""The socket options that allow broadcast, choose an interface, control multicast, or join or leave a group."""
 _EMULATED_OPTIONS = [
     ((1, level, INT), (2, option, INT))
     for level, options in (*_ANCILLARY_OPTIONS.items(), *_GROUP_OPTIONS.items())
     for option in options
 ]
 _V6_ONLY = (1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT)
+_MULTICAST_IF = (1, socket.IPPROTO_IP, INT), (2, 32, INT)
 
 
 class Call:
@@ -216,7 +218,8 @@ _ALWAYS = _calls(
         "tgkill": lambda t, _pid, *args: processes.signal_one(t, *args),
         "rt_tgsigqueueinfo": lambda t, _pid, *args: processes.signal_one(t, *args),
         "pidfd_send_signal": processes.signal_pidfd,
-        **_about_processes("process_vm_readv", "process_vm_writev", "prlimit64"),
+        "prlimit64": Call(processes.prlimit, _one_of(0, None)),
+        **_about_processes("process_vm_readv", "process_vm_writev"),
         **_about_processes("sched_setaffinity", "sched_setattr", "sched_setparam", "sched_setscheduler"),
         "setpriority": lambda t, *args: processes.about_selection(t, "setpriority", 0, *args),
         "ioprio_set": lambda t, *args: processes.about_selection(t, "ioprio_set", 1, *args),
@@ -264,8 +267,13 @@ WITH_PTRACE = _ALWAYS | _calls(
     {
         **{name: Call(method("processes.refuse", name), call.when) for name, call in _OF_NAMESPACES.items()},
         "open_tree": method("processes.refuse", "open_tree"),
+        "ptrace": method("processes.trace"),
+        "prlimit64": _also_when("prlimit64", ((1, resource.RLIMIT_NPROC, INT), (2, None, INT))),
+        "setrlimit": Call(
+            lambda t, which, new, *_: processes.prlimit(t, 0, which, new, 0), _one_of(0, resource.RLIMIT_NPROC)
+        ),
         "clone": Call(
-            method("processes.refuse", "clone"),
+            method("processes.clone"),
             (((0, 1 << bit, 1 << bit),) for bit in range(32) if _UNTRACEABLE_CLONES >> bit & 1),
         ),
         **{name: method("files.list", name) for name in ("getdents", "getdents64")},
@@ -285,7 +293,7 @@ WITH_PTRACE = _ALWAYS | _calls(
         "getsockname": method("sockets.report_name", "getsockname"),
         "getpeername": method("sockets.report_name", "getpeername"),
         "setsockopt": Call(method("sockets.set_option"), [_V6_ONLY, *_EMULATED_OPTIONS]),
-        "getsockopt": _also_when("getsockopt", _V6_ONLY),
+        "getsockopt": _also_when("getsockopt", _V6_ONLY, _MULTICAST_IF),
         "socket": _also_when("socket", ((0, AF_NETLINK, INT), (2, 0, INT))),
         "ioctl": Call(method("sockets.control"), _one_of(1, 0x8900, mask=0xFFFFFF00)),
         "sendto": Call(method("sockets.sendto"), _one_of(4, None)),
@@ -294,6 +302,18 @@ WITH_PTRACE = _ALWAYS | _calls(
     }
 )
 """The calls that a container without namespaces intercepts."""
+
+WITH_PROCESS_LIMIT = _calls(
+    {
+        **{name: WITH_PTRACE[name].handler for name in ("clone", "prlimit64")},
+        **{name: method("processes.limits.fork", name) for name in ("fork", "vfork")},
+        "getrlimit": lambda t, which, old, *_: processes.prlimit(t, 0, which, 0, old),
+    }
+)
+"""The calls that such a container also intercepts if the number of its processes is limited."""
+
+WHILE_DEBUGGING = _calls({"wait4": method("processes.debugging.wait")})
+"""The calls that are also intercepted in a thread that has attached to another one with ptrace(2)."""
 
 HARMLESS = """
     adjtimex alarm arch_prctl brk cachestat clock_adjtime clock_getres clock_gettime clock_nanosleep close close_range
@@ -308,7 +328,7 @@ HARMLESS = """
     readahead readv remap_file_pages restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask rt_sigreturn
     rt_sigsuspend rt_sigtimedwait sched_get_priority_max sched_get_priority_min sched_getaffinity sched_getattr
     sched_getparam sched_getscheduler sched_rr_get_interval sched_yield seccomp select sendfile set_mempolicy
-    set_robust_list set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmdt shutdown sigaltstack
+    set_robust_list set_thread_area set_tid_address setitimer setpgid setsid shmdt shutdown sigaltstack
     signalfd signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create timer_delete timer_getoverrun
     timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times uretprobe vfork vmsplice wait4
     waitid write writev

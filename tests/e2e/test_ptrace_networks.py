@@ -510,13 +510,12 @@ def send(own, groups, broadcasts):
     allowed = socket.SOL_SOCKET, socket.SO_BROADCAST, 1
     tell("connected", groups[1], 0, connects=True)
     tell("unjoined", "239.9.9.9", 0)
-    tell("local", groups[0], 0, (0, socket.IP_MULTICAST_TTL, 0))
     tell("loopback", groups[0], 0, (0, socket.IP_MULTICAST_IF, ip("127.0.0.1")))
     tell("forbidden", broadcasts[0], 0)
     tell("host", broadcasts[1], 0, allowed)
     tell("group", groups[0], 3, (0, socket.IP_MULTICAST_IF, ip(own)), port=7401)
     tell("subnet", broadcasts[0], 4, allowed)
-    tell("everyone", "255.255.255.255", 4, allowed)
+    tell("everyone", "255.255.255.255", 4, allowed, (socket.SOL_SOCKET, 25, b"eth0"))  # SO_BINDTODEVICE
 def report(host):
     with socket.socket(type=2) as sock:
         sock.settimeout(60)

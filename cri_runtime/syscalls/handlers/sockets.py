@@ -89,9 +89,9 @@ def socketpair(thread: Thread, *_: int) -> None:
 
 
 def getsockopt(thread: Thread, fd: int, level: int, option: int, address: int, size: int, *_: int) -> Result:
-    """Handle the options SO_PEERCRED, SO_PEERGROUPS and IPV6_V6ONLY."""
-    if level & INT == socket.IPPROTO_IPV6:
-        return thread.sockets.report_v6_only(thread, fd, address, size)
+    """Handle the options SO_PEERCRED, SO_PEERGROUPS, IP_MULTICAST_IF and IPV6_V6ONLY."""
+    if level & INT != socket.SOL_SOCKET:
+        return thread.sockets.report_option(thread, fd, level & INT, address, size)
     # SO_PEERGROUPS is refused. Programs then fall back to looking up the groups of the peer's user.
     require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)
     (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))
