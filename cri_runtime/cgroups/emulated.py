@@ -1,7 +1,7 @@
 """Emulates cgroups for a user who cannot create them, by polling the memory usage of processes in /proc.
 
 Each emulated cgroup is a plain directory. It contains the files from which the container reads its limits (see
-``limit_files.py``). Limits on CPU, processes and devices are not enforced.
+``limit_files.py``). Limits on CPU and devices are not enforced. Only a container's tracer enforces ``pids.max``.
 
 See proc(5) for the formats of the files in /proc.
 """
@@ -11,7 +11,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,9 +22,9 @@ from knarr.cri_runtime.cgroups import limit_files, oom
 from knarr.cri_runtime.cgroups.base import Join, Usage
 from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
 from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits
+from knarr.cri_runtime.linux import usage
 from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
-from knarr.linux import compat, procfs
-from knarr.linux.libc import syscall
+from knarr.linux import procfs
 from knarr.linux.paths import Held
 from knarr.linux.signals import signal_found
 from knarr.storage.files import replace_file
@@ -33,7 +33,6 @@ CACHE_S = 0.5
 """How long a scan of /proc is used for statistics."""
 BUSY_SHARE_MAX = 0.1
 """The share of the time that checks may take. They are less frequent for containers that are costly to measure."""
-KCMP_VM = 1
 OOM_GROUP = "memory.oom.group"
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
 
@@ -106,13 +105,13 @@ class EmulatedCgroups:
             pid: cgroup for cgroup in cgroups for pid in self._seen.get(cgroup.name, ()) if pid not in self._killed
         }
         # The resident size is cheap to read, but counts a shared page for each process.
-        used = resident = _memory(_live_threads(members).values(), "status", "Rss")
+        used = resident = usage.anonymous_and_shared(usage.live_threads(members).values(), "status", "Rss")
         if resident > 0.9 * limit:
-            used = _used_bytes(list(members))
+            used = usage.used_bytes(list(members))
         if used > limit:
             self._kill_excess(members, limit)
         with suppress(FileNotFoundError):  # another thread has removed the cgroup
-            _write_files(directory, limit_files.usage_files(min(used, limit), limit))
+            _write_files(directory, usage.memory_files(min(used, limit), limit))
         growth = resident - watch.resident_bytes
         watch.resident_bytes = resident
         return oom.next_check_s(now - watch.started_at, growth, used, limit)
@@ -122,15 +121,15 @@ class EmulatedCgroups:
 
         If a chosen process's cgroup has ``memory.oom.group`` set, all processes of that container are killed.
         """
-        threads = _live_threads(members)
+        threads = usage.live_threads(members)
         victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values(), strict=False)), limit)
         # Measure the memory again, because the caller's total may be too high. If a process exits during a measurement,
         # its shared pages are counted twice: once for that process, and again for the processes that are read later.
         # The loop below uses only this new measurement, because a process may free memory at any moment.
-        surviving = _bytes_by_process(list(members))
+        surviving = usage.bytes_by_process(list(members))
         chosen: dict[Path, list[int]] = {}
         for victim in victims:
-            if _total(surviving) <= limit:
+            if usage.total(surviving) <= limit:
                 break
             if victim.pid in self._killed:
                 continue
@@ -138,7 +137,9 @@ class EmulatedCgroups:
             if read(cgroup / OOM_GROUP) == "1":
                 pids = [pid for pid in members if members[pid] == cgroup]
             else:
-                pids = [pid for pid in threads if pid == victim.pid or _share_memory(threads[pid], threads[victim.pid])]
+                pids = [
+                    pid for pid in threads if pid == victim.pid or usage.share_memory(threads[pid], threads[victim.pid])
+                ]
             for pid in pids:
                 surviving.pop(pid, None)
             self._killed.update(pids)
@@ -170,8 +171,10 @@ class EmulatedCgroups:
         limit = max(limits.memory_bytes or read_int(directory / "memory.max") or 0, 0)
         quota_us = limits.cpu_quota_us or read_int(directory / "cpu.cfs_quota_us") or -1
         period_us = limits.cpu_period_us or read_int(directory / "cpu.cfs_period_us") or CPU_PERIOD_US
-        usage = limit_files.usage_files(read_int(directory / "memory.current") or 0, limit)
-        _write_files(directory, limit_files.memory_files(limit) | limit_files.cpu_files(quota_us, period_us) | usage)
+        files = usage.memory_files(read_int(directory / "memory.current") or 0, limit)
+        files |= limit_files.memory_files(limit) | limit_files.cpu_files(quota_us, period_us)
+        pids_max = str(limits.pids or limits.unified.get("pids.max") or read(directory / "pids.max") or "max")
+        _write_files(directory, files | {"pids.max": pids_max})
         if limit:
             self._limited.setdefault(directory, _Watch()).due_at = 0.0
             self._changed.set()
@@ -222,11 +225,11 @@ class EmulatedCgroups:
         name = directory.name
         pids = self._recent(directory.name)
         self._cpu_ns[name] = max(self._cpu_ns.get(name, 0), sum(map(_ticks, pids)) * TICK_NS)
-        used = _used_bytes(pids)
+        used = usage.used_bytes(pids)
         limit = read_int(directory / "memory.max")
         if directory not in self._limited:
             with suppress(FileNotFoundError):  # another thread has removed the cgroup
-                _write_files(directory, limit_files.usage_files(used, limit))
+                _write_files(directory, usage.memory_files(used, limit))
         return Usage(self._cpu_ns[name], used, used, used, memory_limit_bytes=limit, pids=len(pids))
 
     def counters(self, path: str) -> dict[str, int]:
@@ -260,74 +263,12 @@ def _write_files(directory: Path, contents: dict[str, str]) -> None:
             os.ftruncate(fd, len(data))
 
 
-def _used_bytes(pids: list[int]) -> int:
-    """Return the memory of the processes, counting each page once."""
-    return _total(_bytes_by_process(pids))
-
-
-def _total(bytes_by_process: dict[int, int]) -> int:
-    # gVisor does not show which pages are shared. A sum would count those pages several times, and could get a
-    # container killed while it is below its limit. On gVisor, only the largest process is therefore counted.
-    return max(bytes_by_process.values(), default=0) if compat.IS_GVISOR else sum(bytes_by_process.values())
-
-
-def _bytes_by_process(pids: list[int]) -> dict[int, int]:
-    """Return the memory usage of each process, with shared pages divided among the processes that share them."""
-    if compat.IS_GVISOR:
-        return {pid: _anonymous_bytes(pid) for pid in pids}
-    # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
-    threads = _live_threads(pids)
-    return {
-        pid: _memory([thread], "smaps_rollup", "Pss_")
-        for pid, thread in threads.items()
-        if not ((parent := _parent_of(thread)) in threads and _share_memory(thread, threads[parent]))
-    }
-
-
-def _anonymous_bytes(pid: int) -> int:
-    with suppress(OSError):  # the process has exited
-        lines = procfs.read(pid, "smaps").split("\n")
-        return sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Anonymous:"))
-    return 0
-
-
-def _live_threads(pids: Iterable[int]) -> dict[int, int]:
-    """Map each pid to the thread ID under which /proc shows the process's memory. Exited processes are omitted."""
-    threads = {}
-    for pid in pids:
-        with suppress(OSError):  # the process has exited
-            threads[pid] = procfs.live_thread(pid)
-    return threads
-
-
-def _parent_of(pid: int) -> int:
-    with suppress(OSError):  # it has exited
-        return procfs.Stat(pid).parent
-    return 0
-
-
-def _share_memory(thread: int, other: int) -> bool:
-    with suppress(OSError):  # one of them has exited, or the kernel lacks this call
-        return syscall("kcmp", thread, other, KCMP_VM) == 0
-    return False
-
-
 def _candidate(pid: int, thread: int) -> oom.Candidate | None:
     with suppress(OSError):  # it has exited
         sizes = procfs.sizes(thread, "status")
         resident = sum(sizes.get(name, 0) for name in ("VmRSS", "VmSwap", "VmPTE"))
         return oom.Candidate(pid, resident, int(procfs.read(thread, "oom_score_adj"))) if resident else None
     return None
-
-
-def _memory(pids: Iterable[int], file: str, prefix: str) -> int:
-    """Return the total anonymous and shared memory of the processes, in bytes, from ``/proc/PID/<file>``."""
-    total = 0
-    for pid in pids:
-        with suppress(OSError):  # it has exited
-            sizes = procfs.sizes(pid, file)  # gVisor shows only the whole resident size
-            total += sizes.get(f"{prefix}Anon", sizes.get("VmRSS", 0)) + sizes.get(f"{prefix}Shmem", 0)
-    return total
 
 
 def _ticks(pid: int) -> int:

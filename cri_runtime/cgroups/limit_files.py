@@ -10,9 +10,8 @@ This module is pure (it does no I/O).
 from collections.abc import Collection
 
 from knarr.cri_runtime.cgroups.base import Hierarchy
+from knarr.cri_runtime.linux.usage import UNLIMITED_V1
 
-UNLIMITED_V1 = 0x7FFFFFFFFFFFF000
-"""The value that cgroup v1 reports as the memory limit when no limit is set."""
 _V1_NAMES = {
     "memory": (
         "memory.limit_in_bytes",
@@ -53,19 +52,6 @@ def memory_files(limit_bytes: int | None) -> dict[str, str]:
         "memory.memsw.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
         "memory.soft_limit_in_bytes": str(UNLIMITED_V1),
         "cgroup.controllers": "cpu memory",
-    }
-
-
-def usage_files(used_bytes: int, limit_bytes: int | None) -> dict[str, str]:
-    """Return the contents of the memory usage files, by file name. The page cache is always reported as 0."""
-    statistics = {
-        **dict.fromkeys(("anon", "rss", "total_rss"), used_bytes),
-        **dict.fromkeys(("file", "cache", "total_cache", "inactive_file", "total_inactive_file"), 0),
-        **dict.fromkeys(("hierarchical_memory_limit", "hierarchical_memsw_limit"), limit_bytes or UNLIMITED_V1),
-    }
-    return {
-        **dict.fromkeys(("memory.current", "memory.usage_in_bytes", "memory.memsw.usage_in_bytes"), str(used_bytes)),
-        "memory.stat": "\n".join(f"{name} {value}" for name, value in statistics.items()),
     }
 
 

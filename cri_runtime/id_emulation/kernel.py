@@ -88,7 +88,7 @@ class KernelProcesses:
     ``give_way`` handles a debugger's request to trace a thread.
     """
 
-    apply = note_raised = _leave_to_kernel
+    apply = exchange_limit = note_raised = _leave_to_kernel
 
     def __init__(self, mounts: Mounts, ipc: KernelIpc, give_way: Callable[..., int | None]) -> None:
         self._mounts = mounts

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 TRACEME, PEEKTEXT, POKETEXT, CONT, ATTACH, DETACH, SYSCALL, SYSEMU = 0, 1, 4, 7, 16, 17, 24, 31
+KILL, GETREGS = 8, 12
 GETEVENTMSG, GETSIGINFO, GETREGSET, SETREGSET = 0x4201, 0x4202, 0x4204, 0x4205
 SEIZE, INTERRUPT, LISTEN, GETSIGMASK, SETSIGMASK, GET_SYSCALL_INFO = 0x4206, 0x4207, 0x4208, 0x420A, 0x420B, 0x420E
 O_TRACESYSGOOD, O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x1, 0x10, 0x80, 0x100000
@@ -48,6 +49,7 @@ _Words = ctypes.c_uint64 * _REGISTER_COUNT
 _Vector = ctypes.c_uint64 * 2
 _GET, _SET, _STATUS = map(ctypes.c_long, (GETREGSET, SETREGSET, _NT_PRSTATUS))
 _REGISTERS_BYTES = ctypes.sizeof(_Words)
+_REGISTER_SET_BYTES_MAX = 1 << 17
 _arguments_of = itemgetter(*_ARGUMENTS)
 _vector = _Vector()
 """The ``struct iovec`` of every request for registers. Each request sets both fields, because the length may change."""
@@ -87,6 +89,14 @@ def stack_of(tid: int) -> tuple[int, int]:
         return registers.stack, 8
     architecture, stack = _query(GET_SYSCALL_INFO, tid, "<4xI8xQ")
     return stack, 8 if architecture == ARCHITECTURE else 4
+
+
+def register_set(tid: int, kind: int = _NT_PRSTATUS, size: int = _REGISTERS_BYTES) -> bytes:
+    """Return at most ``size`` bytes of a stopped thread's registers, as PTRACE_GETREGSET does. Raises OSError."""
+    buffer = ctypes.create_string_buffer(min(size, _REGISTER_SET_BYTES_MAX))
+    vector = _Vector(ctypes.addressof(buffer), len(buffer))
+    syscall("ptrace", GETREGSET, tid, kind, vector, subject=tid)
+    return buffer.raw[: vector[1]]
 
 
 def swap_signal_mask(tid: int, mask: int) -> int:

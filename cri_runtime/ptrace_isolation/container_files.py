@@ -4,7 +4,6 @@ import errno
 import os
 import re
 import stat
-from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -114,7 +113,6 @@ def _system_mounts(spec: Spec, terminal: str) -> list[Mount]:
     return [
         Mount(b"/proc", b"/proc", kind=PROC),
         *([Mount(b"/sys", b"/sys", kind=SHARED, is_readonly=True)] if os.path.isdir("/sys") else []),
-        *_limit_mounts(spec),
         Mount(b"/dev", dev),
         *(
             Mount(os.fsencode(f"/dev/{name}"), _real(path), kind=SHARED)
@@ -147,21 +145,6 @@ def show_own_interfaces(union: Union, netns: str, work: str) -> None:
         mount.refresh = directory.refresh
 
 
-def _limit_mounts(spec: Spec) -> Iterator[Mount]:
-    """Yield mounts that replace the host's cgroup files with files that show the container's CPU and memory limits.
-
-    A container without limits sees the host's files. If knarr itself runs in a container, programs then find the limits
-    of that outer container.
-    """
-    for files in spec["cgroup"].get("limit_files", ()):
-        source, target = files["source"], files["target"]
-        limits = [Path(source, name).read_text().split()[0] for name in ("memory.max", "cpu.max")]
-        if os.path.isdir(target) and limits != ["max", "max"]:
-            existing = [name for name in files["names"] if os.path.exists(f"{target}/{name}")]
-            for name in existing if existing[:1] == files["names"][:1] else ["."]:
-                yield Mount(os.fsencode(f"{target}/{name}"), _real(f"{source}/{name}"), kind=SHARED, is_readonly=True)
-
-
 def _mount_of(row: Row, kind: str) -> Mount:
     target = os.fsencode(row["target"])
     if not row.get("recursive", True):
@@ -179,6 +162,8 @@ def mount_table(union: Union, has_ids: bool) -> bytes:
     """Return the container's version of /proc/PID/mountinfo if ``has_ids`` is true, or else of /proc/PID/mounts."""
     lines = []
     for number, (path, mount) in enumerate(union.mounts.items(), start=1):
+        if mount.lowers and mount.kind == SHARED:  # a cgroup hierarchy with added files, whose real line follows
+            continue
         target = (path or b"/").replace(b"\\", b"\\134").replace(b" ", b"\\040")
         kind = b"proc" if mount.kind == PROC else b"overlay" if mount.lowers else b"tmpfs" if mount.device else b"none"
         access = b"ro" if mount.is_readonly else b"rw"
@@ -192,14 +177,9 @@ def mount_table(union: Union, has_ids: bool) -> bytes:
             lines.append(b"%s %s %s %s 0 0\n" % (kind, target, kind, access + flags + size))
     with open("/proc/self/mountinfo" if has_ids else "/proc/self/mounts", "rb") as own:
         cgroups = b"".join(line for line in own if b" /sys/fs/cgroup" in line)
-    return b"".join(lines) + (re.sub(rb" /\S* (?=/sys/)", b" / ", cgroups) if _shows_limits(union) else cgroups)
+    return b"".join(lines) + re.sub(rb" /\S* (?=/sys/)", b" / ", cgroups)
 
 
-def cgroup_table(union: Union) -> bytes:
+def cgroup_table() -> bytes:
     """Return the container's version of /proc/PID/cgroup, which programs read to locate their cgroup limit files."""
-    table = Path("/proc/self/cgroup").read_bytes()
-    return re.sub(rb":/.*", b":/", table) if _shows_limits(union) else table
-
-
-def _shows_limits(union: Union) -> bool:
-    return any(path.startswith(b"/sys/fs/cgroup") for path in union.mounts)
+    return re.sub(rb":/.*", b":/", Path("/proc/self/cgroup").read_bytes())

@@ -6,7 +6,7 @@ import stat
 import sys
 from contextlib import suppress
 
-from knarr.cri_runtime.ptrace_isolation import container_files, programs, space, terminals
+from knarr.cri_runtime.ptrace_isolation import cgroup_files, container_files, programs, space, terminals
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.long_paths import inside
 from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
@@ -34,13 +34,20 @@ class UnionFiles:
     """Implements the protocol ``Files``."""
 
     def __init__(
-        self, paths: UnionPaths, listings: Listings, originals: OpenOriginals, views: ProcViews, watches: Watches
+        self,
+        paths: UnionPaths,
+        listings: Listings,
+        originals: OpenOriginals,
+        views: ProcViews,
+        cgroup: cgroup_files.CgroupFiles,
+        watches: Watches,
     ) -> None:
         self._paths = paths
         self._union = paths.union
         self._listings = listings
         self._originals = originals
         self._views = views
+        self._cgroup = cgroup
         self._watches = watches
         self.terminals = terminals.Terminals()
         container_files.hide_foreign_terminals(paths.union, self.terminals)
@@ -67,6 +74,8 @@ class UnionFiles:
                 _expect_writes(file)
             elif file.kind == PROC and (text := self._views.read(file)) is not None:
                 return open_text(text, flags)
+            elif file.node.path.startswith(cgroup_files.TOP) and (own := self._cgroup.open(file.node, flags)):
+                return own
             elif not file.node.in_upper:
                 opening = self.forward(file.thread, "openat", AT_FDCWD, file, flags & ~os.O_CREAT, 0)
                 return self._originals.open(file.thread, file.node, opening)

@@ -29,9 +29,7 @@ _SOCKETS = (
 @functools.cache
 def program(machine: str) -> bytes:
     """Return the seccomp filter as a BPF program. The filter kills any process that makes a 32-bit system call."""
-    otherwise_harmless = (
-        name for name, call in table.WITH_PTRACE.items() if call.when and name not in ("ptrace", "socket")
-    )
+    otherwise_harmless = (name for name, call in table.WITH_PTRACE.items() if call.when and name != "socket")
     rules = (
         *rules_for(table.WITH_PTRACE, bpf.TRACE),
         *_SOCKETS,

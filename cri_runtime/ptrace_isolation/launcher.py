@@ -145,7 +145,8 @@ def _set_up(spec: Spec, fds: init.InitDescriptors, step: Steps, is_exec: bool, t
     warnings = init.set_oom_score(spec["oom_score_adj"])
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
-        init.set_limit(name, soft, hard)
+        if name != "RLIMIT_NPROC":  # the tracer emulates this limit, because the kernel would count the host's threads
+            init.set_limit(name, soft, hard)
     if is_exec:  # an exec needs no second fork here, because there is no PID namespace to join
         os.write(REPORT_FD, messages.BORN)
     else:  # the first process adopts the container's orphaned processes, as PID 1 would

@@ -7,7 +7,7 @@ import socket
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import traced_pids
-from knarr.cri_runtime.ptrace_isolation import container_files, fence, ipc, sysctls, tmpfs
+from knarr.cri_runtime.ptrace_isolation import cgroup_files, container_files, fence, ipc, sysctls, tmpfs
 from knarr.cri_runtime.ptrace_isolation.launcher import Launcher
 from knarr.cri_runtime.ptrace_isolation.network import Network, Router
 from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
@@ -119,7 +119,9 @@ def _fence_in(spec: Spec, union: Union, netns: str) -> None:
     node = spec["emulation"]["peers"], _table_of(spec)
     # Landlock lets a container open a message queue only if there is a rule for a mount of the queues' file system.
     queues = [mount.target for mount in procfs.mounts() if mount.filesystem == "mqueue"]
-    fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node, *queues])
+    fence.restrict(
+        [*readable, cgroup_files.directory_of(spec)], [*writable, *workspaces, *filter(None, own), *node, *queues]
+    )
 
 
 def _table_of(spec: Spec) -> str:

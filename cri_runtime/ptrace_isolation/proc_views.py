@@ -6,7 +6,7 @@ import socket
 import struct
 from collections.abc import Mapping
 
-from knarr.cri_runtime.ptrace_isolation import container_files, interfaces
+from knarr.cri_runtime.ptrace_isolation import container_files, interfaces, process_limits
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
 from knarr.cri_runtime.ptrace_isolation.network import Network, Socket
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
@@ -60,7 +60,9 @@ class ProcViews:
         if name in ("mounts", "mountinfo"):
             return container_files.mount_table(self._paths.union, name == "mountinfo")
         if name == "cgroup":
-            return container_files.cgroup_table(self._paths.union)
+            return container_files.cgroup_table()
+        if name == "limits" and (process := file.thread.relative(file.process_id())):
+            return process_limits.show_limit(process, _content(file))
         if name == "auxv":
             return auxiliary_vector(file.process())
         if name in ("maps", "smaps"):

@@ -2,21 +2,25 @@
 
 import errno
 import os
+import resource
 import signal
 import stat
 from collections.abc import Mapping
 from contextlib import suppress
 
+from knarr.cri_runtime.ptrace_isolation.debugging import REQUESTS, Debugging
 from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
+from knarr.cri_runtime.ptrace_isolation.process_limits import ProcessLimits
 from knarr.cri_runtime.ptrace_isolation.sysctls import DOMAINNAME, HOSTNAME
 from knarr.cri_runtime.syscalls import memory
-from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.results import Result, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
 from knarr.linux.paths import Held
 
 _NAME_BYTES = 65
+_CLONE_UNTRACED, _NEW_NAMESPACES = 0x00800000, 0x7E020000
 _UNSUPPORTED = (
     "knarr: {}(2) is not available, because this node isolates containers with ptrace instead of namespaces\n"
 )
@@ -25,9 +29,11 @@ _UNSUPPORTED = (
 class TracedProcesses:
     """Implements the protocol ``Processes``. ``sysctls`` includes the hostname and the domain name."""
 
-    def __init__(self, sysctls: Mapping[str, str], ipc: IpcObjects) -> None:
+    def __init__(self, sysctls: Mapping[str, str], ipc: IpcObjects, limits: ProcessLimits) -> None:
         self._sysctls = sysctls
         self.ipc = ipc
+        self.limits = limits
+        self.debugging = Debugging()
         self.main_pid = 0
         """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
         self.raised: set[int] = set()
@@ -58,6 +64,21 @@ class TracedProcesses:
         return (
             None if target.tid == args[index] & INT else _execute(call, *args[:index], target.tid, *args[index + 1 :])
         )
+
+    def exchange_limit(self, thread: Thread, target: Thread, which: int, new: int, old: int) -> int | None:
+        return self.limits.exchange(thread, target, new, old) if which == resource.RLIMIT_NPROC else None
+
+    def clone(self, thread: Thread, flags: int, *args: int) -> Result:
+        """Handle clone(2). CLONE_UNTRACED hides a child only from a debugger, so the tracer must still follow it."""
+        if flags & _NEW_NAMESPACES:
+            return self.refuse(thread, "clone")
+        return self.limits.fork(thread, "clone", flags & ~_CLONE_UNTRACED, *args)
+
+    def trace(self, thread: Thread, request: int, tid: int, address: int, data: int, *_: int) -> Result:
+        """Handle ptrace(2)."""
+        if request not in REQUESTS:
+            return self.refuse(thread, "ptrace")
+        return self.debugging.request(thread, request, tid, address, data)
 
     def get_parent(self, thread: Thread, *_: int) -> int:
         """Handle getppid(2). As in a PID namespace, a parent outside the container has the ID 0."""

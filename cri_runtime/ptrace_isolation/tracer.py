@@ -1,18 +1,22 @@
-"""The tracer of a container, which adds process 1 and the size of a tmpfs to what ``injection.py`` does."""
+"""The tracer of a container, which adds process 1, limits and debuggers to what ``injection.py`` does."""
 
 import errno
+import os
 import signal
 import time
 from contextlib import suppress
+from functools import partial
 
 from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.ptrace_isolation import space
+from knarr.cri_runtime.ptrace_isolation.cgroup_files import CgroupFiles
 from knarr.cri_runtime.ptrace_isolation.injection import NUMBERS, InjectingTracer
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.syscalls import signals, table
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
+from knarr.cri_runtime.syscalls.tracer import PENDING
 from knarr.linux import procfs
 
 _WRITES = {NUMBERS[name]: name for name in space.WRITES}
@@ -22,17 +26,41 @@ _UNCATCHABLE = (*signals.FAULTS, signal.SIGSYS, signal.SIGSTOP)
 class ContainerTracer(InjectingTracer):
     """The tracer of one container without namespaces. It ends when the container's first process has exited."""
 
-    def __init__(self, threads: Threads, paths: UnionPaths, listings: Listings, processes: TracedProcesses) -> None:
-        super().__init__(threads, {name: call.handler for name, call in table.WITH_PTRACE.items()})
+    def __init__(
+        self, threads: Threads, paths: UnionPaths, listings: Listings, processes: TracedProcesses, cgroup: CgroupFiles
+    ) -> None:
+        calls = table.WITH_PTRACE | table.WITH_PROCESS_LIMIT | table.WHILE_DEBUGGING
+        super().__init__(threads, {name: call.handler for name, call in calls.items()})
+        self._cgroup = cgroup
+        self._execs: set[int] = set()
+        """The processes that have joined the container after its first one, and are still running."""
         self._paths = paths
         self._listings = listings
         self._processes = processes
         self._tmpfs = [mount.tmpfs for mount in paths.union.mounts.values() if mount.tmpfs]
 
+    def attach(self, thread: Thread) -> None:
+        super().attach(thread)
+        if self._processes.main_pid:
+            self._execs.add(thread.tid)
+        else:
+            self._processes.main_pid = thread.tid
+
     def run_timers(self) -> float | None:
         for_orphans_ms = super().run_timers()
         for_tmpfs_ms = self._measure_tmpfs() if self._tmpfs else None
-        return for_tmpfs_ms if for_orphans_ms is None else for_orphans_ms
+        for_cgroup_ms = self._cgroup.refresh()
+        return for_orphans_ms or (for_cgroup_ms if for_tmpfs_ms is None else for_tmpfs_ms)
+
+    def _next_event(self) -> tuple[int, int]:
+        if not self._execs:
+            return os.waitpid(-1, PENDING)
+        # No process of the container waits for an exec, so /proc does not show its CPU time after it has exited.
+        tid, status, used = os.wait4(-1, PENDING)
+        if tid in self._execs and not os.WIFSTOPPED(status):
+            self._execs.remove(tid)
+            self._cgroup.add_cpu_time(used.ru_utime, used.ru_stime)
+        return tid, status
 
     def _measure_tmpfs(self) -> float | None:
         watched = [tmpfs for tmpfs in self._tmpfs if tmpfs.due_at is not None]
@@ -62,7 +90,21 @@ class ContainerTracer(InjectingTracer):
 
     def _forget(self, tid: int) -> Thread | None:
         self._listings.forget(tid)
+        self._processes.debugging.forget(tid)
         return super()._forget(tid)
+
+    def _on_fork(self, creator: Thread, child: Thread | None) -> None:
+        self._processes.limits.note_child(creator, child)
+
+    def _resume(self, thread: Thread, event: int, usual: int, pending_signal: int) -> None:
+        if attachment := self._processes.debugging.attached.get(tid := thread.tid):
+            if event != ptrace.EVENT_STOP:
+                ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the debugger's request
+            elif tid not in self._operations and tid not in self._executing:
+                self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
+                attachment.resume = partial(super()._resume, thread, event, usual, 0)
+                return
+        ptrace.request(self._on_resume(thread, event, usual), tid, pending_signal)
 
     def _on_signal(self, thread: Thread, number: int) -> int:
         # The kernel drops a signal for process 1 of a PID namespace if that process has no handler for the signal.

@@ -42,13 +42,15 @@ class Container:
 
 
 class Directories:
-    """The root directory and the umask of a process without namespaces. All its threads share this object."""
+    """The root directory and other attributes of a process without namespaces. All its threads share this object."""
 
     def __init__(self, root: bytes = b"", umask: int = 0o022, working_mount: bytes = b"") -> None:
         self.root = root
         self.umask = umask
         self.working_mount = working_mount
         """The target of the mount through which the process has entered its working directory."""
+        self.process_limit: tuple[int, int] | None = None
+        """The soft and the hard value of the emulated RLIMIT_NPROC, or None if the process has the host's limit."""
 
 
 class Thread:
@@ -83,6 +85,8 @@ class Thread:
         """The entries of the auxiliary vector that differ from the kernel's."""
         self.load: Callable[[Thread, int], Steps] | None = None
         """What completes the thread's last execve(2) if that succeeds, given the address of the first instruction."""
+        self.stops_at_forks = False
+        """Whether the thread has the seccomp filter that a limit on the number of processes needs."""
 
     def may_skip(self, capabilities: int) -> bool:
         """Return whether the kernel can execute a call unchecked, because ``capabilities`` would pass every check."""
@@ -114,6 +118,8 @@ class Thread:
         child = Thread(tid, self.credentials, self.container, self.table)
         child.is_set_up = self.is_set_up
         child.directories = Directories(self.directories.root, self.directories.umask, self.directories.working_mount)
+        child.directories.process_limit = self.directories.process_limit
+        child.stops_at_forks = self.stops_at_forks
         child.scratch.address = self.scratch.address
         child.program, child.auxiliary = self.program, self.auxiliary
         return child

@@ -25,7 +25,7 @@ AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
 OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
 """The flag __WALL, which makes waitpid(2) report threads as well as processes."""
-_PENDING = os.WNOHANG | _ALL_THREADS
+PENDING = os.WNOHANG | _ALL_THREADS
 _PAGE_BYTES = 4096
 
 
@@ -76,7 +76,7 @@ class Tracer:
         # kernel's list, so a few busy threads could otherwise keep the rest waiting forever.
         events = []
         try:
-            while (event := os.waitpid(-1, _PENDING))[0]:
+            while (event := self._next_event())[0]:
                 events.append(event)
         except ChildProcessError:
             pass
@@ -87,6 +87,9 @@ class Tracer:
         for tid in orphans:
             if tid in self._newborn:
                 os.kill(tid, signal.SIGKILL)
+
+    def _next_event(self) -> tuple[int, int]:
+        return os.waitpid(-1, PENDING)
 
     def _find_orphans(self) -> list[int]:
         return [tid for tid, newborn in self._newborn.items() if newborn.has_lost_creator(self._threads.traced)]
@@ -124,8 +127,10 @@ class Tracer:
             pending_signal = self._on_signal(thread, number)
         # CONT would undo a stop signal. With LISTEN, the thread stays stopped until it gets SIGCONT.
         is_suspended = event == ptrace.EVENT_STOP and number in STOP_SIGNALS
-        request = self._on_resume(thread, event, ptrace.LISTEN if is_suspended else ptrace.CONT)
-        ptrace.request(request, tid, pending_signal)
+        self._resume(thread, event, ptrace.LISTEN if is_suspended else ptrace.CONT, pending_signal)
+
+    def _resume(self, thread: Thread, event: int, usual: int, pending_signal: int) -> None:
+        ptrace.request(self._on_resume(thread, event, usual), thread.tid, pending_signal)
 
     def _add_child(self, creator: Thread, tid: int, is_thread: bool) -> None:
         has_stopped = self._newborn.pop(tid, None) is not None
@@ -134,6 +139,7 @@ class Tracer:
             child = self._threads.traced[tid] = creator.child(tid)
             if is_thread:
                 child.directories = creator.directories
+        self._on_fork(creator, self._threads.traced.get(tid))
         if has_stopped:
             with suppress(OSError):  # the thread was killed
                 ptrace.request(self._on_resume(child, ptrace.EVENT_STOP, ptrace.CONT), tid)
@@ -151,6 +157,9 @@ class Tracer:
     def _on_call(self, thread: Thread, is_seccomp_stop: bool) -> None:
         """Handle a thread that has stopped at the start or the end of a system call."""
         raise NotImplementedError
+
+    def _on_fork(self, creator: Thread, child: Thread | None) -> None:
+        """Handle a new thread or process before it runs. ``child`` is None if it has already been killed."""
 
     def _on_exec(self, thread: Thread) -> None:
         """Handle a thread whose execve(2) has succeeded."""

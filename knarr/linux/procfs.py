@@ -118,6 +118,8 @@ class Stat:
         """Whether the process is exiting, or has exited, without having executed a program. Always false in gVisor."""
         self.cpu_ticks = int(fields[14]) + int(fields[15])
         self.reaped_cpu_ticks = int(fields[16]) + int(fields[17])
+        self.system_ticks = int(fields[15]) + int(fields[17])
+        """The part of ``cpu_ticks`` and ``reaped_cpu_ticks`` that was spent in the kernel."""
         self.started_ticks = int(fields[22])
         self.command_line_addresses = range(int(fields[48]), int(fields[49]))
 

@@ -107,6 +107,13 @@ def about_process(thread: Thread, call: str, *args: int, index: int = 0) -> Resu
     return thread.processes.apply(call, [*args], index, target)
 
 
+def prlimit(thread: Thread, pid: int, which: int, new: int, old: int, *_: int) -> Result:
+    forwarding = about_process(thread, "prlimit64", pid, which, new, old)
+    target = thread.relative(signed(pid)) if signed(pid) else thread
+    result = thread.processes.exchange_limit(thread, target, which & INT, new, old) if target else None
+    return forwarding if result is None else result
+
+
 def about_selection(thread: Thread, call: str, first_kind: int, kind: int, pid: int, *args: int) -> Result:
     """Handle setpriority(2) or ioprio_set(2). A process group is checked like its leader.
 

@@ -15,6 +15,7 @@ from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
 from knarr.cri_runtime.ptrace_isolation.messages import MessagingSockets
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
+from knarr.cri_runtime.ptrace_isolation.process_limits import ProcessLimits
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.syscalls import table
 from knarr.cri_runtime.syscalls.handlers import attributes
@@ -30,11 +31,11 @@ class _Thread:
     [
         (table.WITH_NAMESPACES_32, _Thread(processes=KernelProcesses(Mounts(0, {}, []), KernelIpc(), print))),
         (
-            table.WITH_PTRACE,
+            table.WITH_PTRACE | table.WITH_PROCESS_LIMIT | table.WHILE_DEBUGGING,
             _Thread(
                 paths=UnionPaths,
                 files=UnionFiles,
-                processes=TracedProcesses({}, IpcObjects("")),
+                processes=TracedProcesses({}, IpcObjects(""), ProcessLimits),
                 sockets=MessagingSockets,
             ),
         ),
