@@ -92,6 +92,8 @@ class Executor:
                 await self._start(action)
             case ResizeContainer():
                 await resize_container(self.subject, action)
+                if action.limits.cpu_quota:
+                    await self._report_warnings(action.id, action.name)
             case ResizePod():
                 await resize_pod(self.subject, self._pod(), action)
             case StopContainer():
@@ -262,12 +264,13 @@ class Executor:
         response = await self.services.runtime.call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
         is_mapped = (node.keeps_id or PRIVILEGES.has_subordinate_ids) and keep_id.may_be_mapped(pod)
-        if is_mapped or sandbox.linux.sysctls or spec.securityContext.capabilities.add or inputs.target_id:
+        may_be_ignored = sandbox.linux.sysctls or spec.securityContext.capabilities.add or inputs.target_id
+        if is_mapped or may_be_ignored or config.linux.resources.cpu_quota > 0:
             await self._report_warnings(response.container_id, spec.name)
         return str(response.container_id)
 
     async def _report_warnings(self, container_id: str, name: str) -> None:
-        """Record the runtime's warnings about a new container as events."""
+        """Record the runtime's warnings about a container as events."""
         request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
         response = await self.services.runtime.call("ContainerStatus", request)
         for warning in keep_id.warnings(response.info):

@@ -48,6 +48,8 @@ class Isolation(Protocol):
     """Whether containers can get AppArmor profiles, provided that the kernel has AppArmor."""
     user_namespace_refusal: str
     """The reason why pods cannot have user namespaces, or "" if the isolation allows them."""
+    emulated_controllers: tuple[str, ...]
+    """The cgroup controllers whose limits the isolation enforces by itself."""
 
     def is_permitted(self) -> bool:
         """Return whether this process has the privileges that it needs to run containers."""
@@ -115,6 +117,7 @@ class _Namespaces:
     zygote = _RUNTIME / "shim"
     shows_running_root = has_apparmor = True
     user_namespace_refusal = ""
+    emulated_controllers: tuple[str, ...] = ()
     is_permitted = staticmethod(may_isolate)
 
     def locate_cgroups(self, state: Path) -> None:
@@ -177,6 +180,7 @@ class _Ptrace:
     zygote = _RUNTIME / "ptrace_isolation"
     shows_running_root = has_apparmor = False
     user_namespace_refusal = NEEDS_NAMESPACES.format("a pod with its own users")
+    emulated_controllers: tuple[str, ...] = ("pids",)
     check_container = staticmethod(ptrace_limits.check_container)
     warnings = staticmethod(ptrace_limits.warnings)
     locate_cgroups = staticmethod(emulate_in)

@@ -37,6 +37,8 @@ def warnings(sysctls: Mapping[str, str], security: cri.LinuxContainerSecurityCon
     settings = [f"The sysctl {name}" for name in ignored(sysctls)]
     added = {name.upper().removeprefix("CAP_") for name in security.capabilities.add_capabilities}
     settings += [f"The capability {name}" for name in sorted(added - _EMULATED - {"ALL"})]
+    if security.privileged:  # only Docker's clients get this far
+        settings.append("Access to the host's devices and kernel in a privileged container")
     if "ALL" in added:
         settings.append("Adding capabilities such as SYS_ADMIN and NET_ADMIN")
     # Kubernetes lets a runtime start an ephemeral container without the processes of its target.

@@ -269,7 +269,11 @@ class RuntimeService(RuntimeServiceServicer):
             if spec and "id_warnings" in spec:
                 response.info[id_sharing.WARNINGS] = json.dumps(spec["id_warnings"])
             sysctls = self._runtime.sandbox(record.sandbox_id).record.message.linux.sysctls
-            if ignored := isolation().warnings(sysctls, record.message.linux.security_context):
+            ignored = isolation().warnings(sysctls, record.message.linux.security_context)
+            has_cpu_limit = cri.LinuxContainerResources.FromString(record.resources).cpu_quota > 0
+            if has_cpu_limit and self._runtime.cgroups.version == "none":
+                ignored.append("The CPU limit is not enforced, because this node has no cgroups.")
+            if ignored:
                 response.info[runtime_limits.IGNORED_SETTINGS] = json.dumps(ignored)
         return response
 

@@ -137,7 +137,8 @@ def _host_info() -> JsonObject:
 
 
 def _limit_warnings() -> list[str]:
-    warning = "WARNING: Without cgroups, memory limits are only approximate, and CPU and process limits have no effect."
+    ignored = "CPU" if "pids" in available_controllers("none") else "CPU and process"
+    warning = f"WARNING: Without cgroups, memory limits are only approximate, and {ignored} limits have no effect."
     return [warning] if detect().version == "none" else []
 
 

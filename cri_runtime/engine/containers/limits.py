@@ -30,7 +30,9 @@ def available_controllers(cgroup_version: str) -> set[str]:
     """Return the cgroup controllers that containers can use. A user's systemd may delegate only some of them."""
     if cgroup_version == "v2":
         return set((TOP / "cgroup.controllers").read_text().split())
-    return set() if cgroup_version == "none" else {controller for _, controller in CGROUP_LIMITS.values()}
+    if cgroup_version == "none":
+        return set(isolation().emulated_controllers)
+    return {controller for _, controller in CGROUP_LIMITS.values()}
 
 
 @dataclass(frozen=True)
@@ -59,9 +61,14 @@ class NodeLimits:
             for field, (option, controller) in CGROUP_LIMITS.items()
             if controller not in self.controllers and _is_requested(host, field)
         ]
-        if host.get("CgroupParent") and not self.controllers:
+        has_cgroups = bool(self.controllers.difference(isolation().emulated_controllers))
+        if host.get("CgroupParent") and not has_cgroups:
             warnings.append("--cgroup-parent (CgroupParent) has no effect, because no cgroups are available.")
-        warnings += isolation().warnings(host.get("Sysctls") or {}, cri.LinuxContainerSecurityContext())
+        if host.get("DeviceCgroupRules") and not (has_cgroups or self.is_rootless):
+            warnings.append("--device-cgroup-rule (DeviceCgroupRules) has no effect, because no cgroups are available.")
+        added = cri.Capability(add_capabilities=host.get("CapAdd"))
+        security = cri.LinuxContainerSecurityContext(privileged=bool(host.get("Privileged")), capabilities=added)
+        warnings += isolation().warnings(host.get("Sysctls") or {}, security)
         if not self.is_rootless:
             return warnings
         for ulimit in host.get("Ulimits") or ():
