@@ -15,6 +15,8 @@ from pathlib import Path
 import docker
 
 from knarr.cri_runtime.shim.supervisor import SPARE
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE
+from support.ptrace import USES_PTRACE
 from support.waiting import until
 
 REGISTRY = "localhost:5000"
@@ -38,11 +40,14 @@ class Host:
         self.disk, self.log, self._image = self.base / "disk", self.base / "log", self.base / "disk.img"
         self.endpoint = f"unix://{self.base}/cri.sock"
         self._runtime = [
+            *(("env", f"{PTRACE_VARIABLE}=1") if USES_PTRACE else ()),
             *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.disk}/root", f"--state={self.disk}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.disk}/engine"),
         ]
         self._children: list[subprocess.Popen[bytes]] = []
         self._init = 0
+        self.usual_warnings: list[str] | None = None
+        """What ``docker info`` warns of even if no record is damaged."""
         self.disk.mkdir()
         self.log.touch()
         subprocess.run(["mkfs.ext4", "-q", self._image, "1G"], check=True, capture_output=True)
@@ -142,6 +147,7 @@ class Host:
         directories = ("root/containers", "root/records/*", "run/pods", "run/bridges", "run/network/hostports")
         directories += ("engine/containers", "engine/containers.pending/*", "engine/volumes", "engine/networks")
         addresses = [f"{link.name} {link.readlink()}" for link in self.path("run/network/addresses").glob("*")]
+        addresses += [f"{link.name} {link.readlink()}" for link in self.path("run/network/table").glob("*@netns")]
         mounts = Path(f"/proc/{self._init}/mounts").read_text().splitlines()
         links = [line.split(":")[0].strip() for line in Path(f"/proc/{self._init}/net/dev").read_text().splitlines()]
         links = [name for name in links[2:] if name not in ("lo", "knarr0")]

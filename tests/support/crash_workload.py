@@ -24,6 +24,7 @@ from docker.errors import NotFound
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri import runtime_pb2_grpc
 from support.crash_host import REGISTRY, Host
+from support.ptrace import USES_PTRACE
 from support.waiting import until
 
 BASE = "base"
@@ -103,7 +104,7 @@ class Workload:
             assert volume["Name"].startswith("object"), "an anonymous volume has outlived its container"
             api.remove_volume(volume["Name"])
         api.prune_networks()
-        assert not api.info()["Warnings"]
+        assert api.info()["Warnings"] == self.host.usual_warnings
         with suppress(AssertionError):
             until(lambda: not self.host.leaks(), timeout_s=30)
         assert self.host.leaks() == {}
@@ -317,6 +318,9 @@ class Workload:
         def run_pod() -> None:
             pod = cri.PodSandboxConfig(metadata={"name": name, "namespace": "default", "uid": name})
             config = cri.ContainerConfig(metadata={"name": name}, image={"image": BASE}, command=["sleep", "600"])
+            if USES_PTRACE:  # the default is to share the pod's processes, which needs namespaces
+                for settings in pod, config:
+                    settings.linux.security_context.namespace_options.pid = cri.CONTAINER
             with self._runtime() as runtime:
                 sandbox = runtime.RunPodSandbox(cri.RunPodSandboxRequest(config=pod)).pod_sandbox_id
                 request = cri.CreateContainerRequest(pod_sandbox_id=sandbox, config=config, sandbox_config=pod)

@@ -22,6 +22,7 @@ import urllib3
 from support import crash_host
 from support.crash_host import Host
 from support.crash_workload import BASE, SCENARIOS, Workload, base_archive
+from support.ptrace import USES_PTRACE
 from support.waiting import until
 
 CUTS = int(os.environ.get("KNARR_CHAOS_CUTS", "1"))
@@ -41,6 +42,7 @@ def host() -> Iterator[Host]:
         host.start()
         with host.client() as api:
             api.import_image_from_data(base_archive(), repository=BASE)
+            host.usual_warnings = api.info()["Warnings"] if USES_PTRACE else None
         yield host
 
 
@@ -102,7 +104,8 @@ def cut_during_workload(workload: Workload, scenarios: list[str], request_number
 
 
 @pytest.mark.timeout(300)
-def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes() -> None:
+@pytest.mark.parametrize(("isolation", "nodes"), [("namespaces", 1), ("ptrace", 2)])
+def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes(isolation: str, nodes: int) -> None:
     script = "[ -e /data/file ] || echo first | dd of=/data/file conv=fsync status=none; echo written; sleep 600"
     container = {"name": "writer", "image": BASE, "imagePullPolicy": "Never", "command": ["sh", "-c", script]}
     container |= {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}
@@ -115,8 +118,10 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
     with closing(Host()) as host:
 
         def ctl(*words: str) -> str:
-            home = f"HOME={host.disk}"
-            return host.run("env", home, sys.executable, "-m", "knarr.ctl", f"--state-dir={host.disk}/state", *words)
+            variables = f"HOME={host.disk}", f"KNARR_ISOLATION={isolation}"
+            return host.run(
+                "env", *variables, sys.executable, "-m", "knarr.ctl", f"--state-dir={host.disk}/state", *words
+            )
 
         def has_written() -> bool:
             with suppress(AssertionError):  # the container has not started
@@ -127,8 +132,9 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
         (host.base / "objects.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
         host.boot()
         try:
-            ctl("up")
+            ctl("up", f"--nodes={nodes}")
             ctl("image", "import", str(host.base / "base.tar"), BASE)
+            ctl("container", "run", "--detach", "--name=sleeper", "--pull=never", BASE, "sleep", "600")
             ctl("apply", "-f", str(host.base / "objects.json"))
             until(has_written)
             ctl("exec", "writer", "--", "sh", "-c", "echo second | dd of=/data/file conv=fsync status=none")
@@ -141,6 +147,8 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
             ctl("up")
             until(has_written)
             assert ctl("exec", "writer", "--", "cat", "/data/file") == "second\n"
+            ctl("container", "start", "sleeper")
+            assert ctl("container", "exec", "sleeper", "cat", "/seed/file") == "seed"
         finally:
             ctl("down", "--purge")
 

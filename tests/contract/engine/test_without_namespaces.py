@@ -22,7 +22,7 @@ COUNTS = {
     "compose_messages": (9, 0),
     "compose_sequences": (2, 0),
     "containers": (17, 1),
-    "crashes": (4, 0),
+    "crashes": (5, 0),
     "docker_templates": (65, 0),
     "emulated_limits": (5, 1),
     "files": (6, 0),
