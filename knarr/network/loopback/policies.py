@@ -36,7 +36,9 @@ class Policies:
         self._rules: dict[str, Any] = {}
 
     def _current(self) -> dict[str, Any]:
-        with suppress(FileNotFoundError):
+        # Only a power failure leaves the file incomplete. It then describes no running pod, and a new pod that a policy
+        # selects does not start before the proxy has replaced the file.
+        with suppress(FileNotFoundError, ValueError):
             status = os.stat(self._path)
             if self._version != (version := (status.st_ino, status.st_mtime_ns, status.st_size)):
                 with open(self._path, "rb") as file:

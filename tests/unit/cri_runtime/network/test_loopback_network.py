@@ -13,7 +13,7 @@ import pytest
 from knarr.cri_runtime.network.types import HostNetwork, PodIdentity
 from knarr.cri_runtime.ptrace_isolation import network
 from knarr.cri_runtime.ptrace_isolation.loopback_network import PodNetwork
-from knarr.network.loopback import addresses, connections
+from knarr.network.loopback import addresses, connections, policies
 from knarr.network.loopback.cluster import Cluster
 
 RANGES = ["10.244.0.0/16", "10.96.0.0/16"]
@@ -88,6 +88,11 @@ async def test_a_node_gets_a_new_site_if_its_record_is_useless_after_a_reboot(tm
     (host.netns / "holder").unlink()
     (host.netns / addresses.SITE).unlink()
     assert addresses.find_server(table, host.address, 80, socket.SOCK_STREAM) is None
+
+
+def test_policies_that_a_power_cut_has_emptied_break_no_connection(tmp_path: Path) -> None:
+    (tmp_path / policies.FILE).touch()
+    assert policies.Policies(Cluster(str(tmp_path))).allow("10.244.0.2", "10.244.0.3", 80, socket.SOCK_STREAM)
 
 
 async def test_registering_a_client_needs_no_new_disk_space(tmp_path: Path) -> None:
