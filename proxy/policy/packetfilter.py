@@ -2,6 +2,7 @@
 
 import errno
 import logging
+from collections import defaultdict
 from collections.abc import Sequence
 from ipaddress import IPv4Network
 
@@ -31,6 +32,7 @@ class PacketFilter:
         self.table = table
         self._rules = Table(table)
         self._is_written: bool | None = None  # None: unknown
+        self._checked: tuple[Isolation, int] | None = None
         self._detour = Detour(detour_table)
         self._may_have_detour = True  # an earlier proxy process may have left a detour table behind
         self._bridge_error = ""
@@ -67,9 +69,11 @@ class PacketFilter:
         try:
             with Netlink(NETLINK_NETFILTER) as kernel:
                 self._is_written = True
-                is_changed = self._rules.write(kernel, lambda table: describe_table(table, isolation, closed))
-                if is_changed or self._table_error:
+                self._rules.write(kernel, lambda table: describe_table(table, isolation, closed))
+                # Listing the connections is slow, and needless if a Service has only got other backends.
+                if self._checked != (isolation, len(closed)):
                     self._terminate_forbidden(kernel, isolation, closed)
+                    self._checked = isolation, len(closed)
         except NetlinkError as err:
             log.error("network policies are not enforced", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
             self._table_error = f"cannot {err.filename}: {err.strerror}"
@@ -80,17 +84,21 @@ class PacketFilter:
     def _terminate_forbidden(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
         """Mark forbidden connections in conntrack so they are dropped, and clear entries that are allowed again."""
         mark = cut_mark(self.table)
-        changed = [
-            (connection, is_cut)
-            for connection in conntrack.connections(kernel)
-            if (is_cut := connection.mark == mark) != is_forbidden(connection, isolation, closed)
-        ]
+        by_address = defaultdict(list)
+        for listener in closed:
+            by_address[ranges.number(listener.address)].append(listener)
+        changed = []
+        for connection in conntrack.connections(kernel):
+            candidates = [*by_address.get(connection.server, ()), *by_address.get(ranges.number(ANY), ())]
+            if (is_cut := connection.mark == mark) != is_forbidden(connection, isolation, candidates):
+                changed.append((connection, is_cut))
         conntrack.mark(kernel, (connection for connection, is_cut in changed if not is_cut), mark)
         conntrack.forget(kernel, (connection for connection, is_cut in changed if is_cut))
 
     def forget(self) -> bool:
         """Record that another program deleted the table. Return whether it must be written again."""
         self._rules.forget()
+        self._checked = None
         return bool(self._is_written)
 
     def remove(self) -> None:
@@ -98,7 +106,7 @@ class PacketFilter:
         self._remove_detour()
         if self._is_written is not False:
             _delete_table(self.table, nft.NFPROTO_INET)
-        self._rules.forget()
+        self.forget()
         self._is_written = False
         self._bridge_error = ""
         self._table_error = ""

@@ -1,10 +1,10 @@
 """Keeps an nftables table up to date, and writes only the parts of it that have changed.
 
-Sets, maps and regular chains are never modified. Different content gets a new object with a new name. An update
-therefore has three steps:
+Address sets and regular chains are never modified. Different content gets a new object with a new name, and so does a
+map in which many entries change. An update therefore has three steps:
 
 1. Add the new objects. No packet reaches them yet.
-2. Replace the rules of the base chains. This step is atomic, and puts the whole update into effect.
+2. Edit the other maps, and replace the rules of the base chains. This step is atomic, and puts the update into effect.
 3. Delete the objects that are no longer used, including those of an earlier process.
 
 A packet thus sees either the old rules or the new ones, even if the update is too large for one transaction.
@@ -20,6 +20,8 @@ from knarr.network.ranges import Ranges
 PRIORITY_FILTER = 0
 ADDRESSES = "addresses"
 """The prefix of the names of address sets. All other sets are verdict maps."""
+EDITS_MAX = 500
+"""How many entries of a map may change in place. The edits of all maps must fit into one transaction."""
 
 Rule = Iterable[bytes]
 """An nftables rule, as a sequence of encoded expressions."""
@@ -39,24 +41,26 @@ class Table:
         self._names: dict[Hashable, str] = {}  # by content
         self._sets: set[str] = set()
         self._chains: dict[str, set[str]] = {}  # each with the sets that its rules use
+        self._maps: dict[str, tuple[str, dict[bytes, str]]] = {}  # the name and the entries of each kind
         self._base: list[Request] | None = None
         self._used: set[str] = set()
         self._additions: list[Request] = []
+        self._edits: list[Request] = []
         self._new_base: list[Request] = []
 
-    def write(self, kernel: Netlink, describe: Callable[[Table], None]) -> bool:
-        """Update the table to what ``describe`` declares. Return whether it has changed. Raises NetlinkError."""
+    def write(self, kernel: Netlink, describe: Callable[[Table], None]) -> None:
+        """Update the table to what ``describe`` declares. Raises NetlinkError."""
         was_known = self._base is not None
         try:
             if not was_known:
                 self._read(kernel)
             describe(self)
-            return self._commit(kernel)
+            self._commit(kernel)
         except NetlinkError:
             self.forget()
-            if was_known:  # another program may have changed the table
-                return self.write(kernel, describe)
-            raise
+            if not was_known:
+                raise
+            self.write(kernel, describe)  # another program may have changed the table
 
     def _read(self, kernel: Netlink) -> None:
         """Find the objects that are already in the table, so that they are deleted and their names are not reused."""
@@ -73,13 +77,11 @@ class Table:
         self._number = max(map(_number_of, (*self._sets, *self._chains)), default=0)
         self._additions.append(nft.add_table(self.name))
 
-    def _commit(self, kernel: Netlink) -> bool:
+    def _commit(self, kernel: Netlink) -> None:
         old_sets = self._sets - self._used
         old_chains = self._chains.keys() - self._used
         groups = [[request] for request in self._additions]
-        is_changed = self._new_base != self._base
-        if is_changed:
-            groups.append(self._new_base)
+        groups.append([*self._edits, *(self._new_base if self._new_base != self._base else ())])
         # Maps refer to chains, and chains to address sets. Older kernels release a map's chains only if it is flushed.
         groups += [[nft.flush_set(self.name, name)] for name in old_sets if not name.startswith(ADDRESSES)]
         groups += [[nft.delete_chain(self.name, name)] for name in old_chains]
@@ -92,8 +94,8 @@ class Table:
         self._base = self._new_base
         self._used = set()
         self._additions = []
+        self._edits = []
         self._new_base = []
-        return is_changed
 
     def match(self, end: str, addresses: Ranges) -> list[bytes]:
         """Return expressions that match a packet whose "source" or "destination" (``end``) is in ``addresses``."""
@@ -109,11 +111,18 @@ class Table:
 
         ``loads`` are the expressions that read the lookup key from the packet, and ``key`` lists its data types.
         """
-        name = self._name_for(kind, frozenset(chains.items()))
-        if name not in self._sets:
+        name, before = self._maps.get(kind, ("", {}))
+        removed = dict(before.items() - chains.items())
+        added = dict(chains.items() - before.items())
+        if name and len(removed) + len(added) <= EDITS_MAX:
+            self._used.add(name)
+            self._edits += [*nft.delete_values(self.name, name, removed), *nft.add_verdicts(self.name, name, added)]
+        else:
+            name = self._name_for(kind, self._number)
             self._sets.add(name)
             self._additions.append(nft.add_verdict_map(self.name, name, _number_of(name), key))
             self._additions += nft.add_verdicts(self.name, name, chains)
+        self._maps[kind] = name, chains
         return [*loads, nft.lookup_chain(name, _number_of(name), nft.R0)]
 
     def chain(self, kind: str, content: Hashable, rules: Iterable[Rule]) -> str:
