@@ -38,7 +38,7 @@ def warnings(sysctls: Mapping[str, str], security: cri.LinuxContainerSecurityCon
     added = {name.upper().removeprefix("CAP_") for name in security.capabilities.add_capabilities}
     settings += [f"The capability {name}" for name in sorted(added - _EMULATED - {"ALL"})]
     if security.privileged:  # only Docker's clients get this far
-        settings.append("Access to the host's devices and kernel in a privileged container")
+        settings.append("The access to devices and to the kernel that --privileged grants")
     if "ALL" in added:
         settings.append("Adding capabilities such as SYS_ADMIN and NET_ADMIN")
     # Kubernetes lets a runtime start an ephemeral container without the processes of its target.

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 TOP = b"/sys/fs/cgroup"
 _LIMIT = re.compile(r"(memory|cpu|pids)\.(max|high|cfs_\w+_us|(soft_|memsw\.)?limit_in_bytes)")
 _USAGE = re.compile(
-    r"cpuacct\..*|blkio.*\.io_.*|cgroup\.(procs|threads|controllers)|tasks|"
+    r"cpuacct\..*|blkio.*\.io_.*|cgroup\.(procs|threads|controllers)|tasks|memory\.oom_control|"
     r"(cpu|io|memory|pids)\.(.*\.)?(current|peak|(max_)?usage_in_bytes|failcnt|(numa_)?stat|events|pressure)(\.local)?"
 )
 _PIDS_NAMES = "pids.max", "pids.current"
@@ -101,16 +101,16 @@ class CgroupFiles:
 
     def _text_of(self, name: str, real: str) -> str:
         """Return the content of a usage file. ``real`` is the host's, which is empty if the host lacks the file."""
-        measure = {"memory": self._memory, "cpu": self._cpu, "cpuacct": self._cpu}.get(name.split(".")[0], self._tasks)
-        own = measure().get(name)
         if name == "cgroup.controllers":
             return " ".join(dict.fromkeys([*real.split(), "cpu", "memory", "pids"])) + "\n"
         if name.startswith(("io.stat", "blkio.")):
             return "Total 0\n" if name.startswith("blkio.") else ""
-        if own is None:
+        measure = {"memory": self._memory, "cpu": self._cpu, "cpuacct": self._cpu}.get(name.split(".")[0], self._tasks)
+        if (own := measure().get(name)) is None:  # replace each number with 0, but keep names such as "avg10"
             return re.sub(r"(?<![^\s=])\d+", "0", re.sub(r"\.\d\d\b", ".00", real))
-        if not (real and name.endswith((".stat", ".events", ".events.local"))):
+        if not (real and name.endswith((".stat", ".events", ".events.local", ".oom_control"))):
             return own + "\n"
+        # Keep the host's keys, because they differ between the cgroup versions, and programs expect all of them.
         values = dict(map(str.split, own.splitlines()))
         return "".join(f"{key} {values.get(key, 0)}\n" for key, *_ in map(str.split, real.splitlines()))
 
@@ -136,7 +136,8 @@ class CgroupFiles:
         files = usage.memory_files(self._memory_bytes, int(limit) if limit.isdigit() else None)
         peaks = "memory.peak", "memory.max_usage_in_bytes", "memory.memsw.max_usage_in_bytes"
         with suppress(FileNotFoundError):  # no process has been killed
-            files["memory.events.local"] = files["memory.events"] = _read(f"{self._directory}/memory.events").strip()
+            kills = _read(f"{self._directory}/memory.events").strip()
+            files |= dict.fromkeys(("memory.events", "memory.events.local", "memory.oom_control"), kills)
         return files | dict.fromkeys(peaks, str(self._peak_bytes))
 
     def _cpu(self) -> dict[str, str]:

@@ -51,10 +51,8 @@ class Debugging:
         self._filtered: set[int] = set()
         """The debuggers that stop at wait4(2)."""
 
-    def request(self, thread: Thread, kind: int, tid: int, address: int, data: int) -> Result:
+    def request(self, thread: Thread, kind: int, target: Thread, address: int, data: int) -> Result:
         """Handle ptrace(2) with one of the ``REQUESTS``."""
-        if (target := thread.relative(signed(tid))) is None:
-            return -errno.ESRCH
         if kind == ptrace.ATTACH:
             return self._attach(thread, target)
         attachment = self.attached.get(target.tid)

@@ -8,11 +8,13 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 
+from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.ptrace_isolation.debugging import REQUESTS, Debugging
 from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
 from knarr.cri_runtime.ptrace_isolation.process_limits import ProcessLimits
 from knarr.cri_runtime.ptrace_isolation.sysctls import DOMAINNAME, HOSTNAME
 from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.handlers.arguments import signed
 from knarr.cri_runtime.syscalls.results import Result, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
@@ -75,10 +77,14 @@ class TracedProcesses:
         return self.limits.fork(thread, "clone", flags & ~_CLONE_UNTRACED, *args)
 
     def trace(self, thread: Thread, request: int, tid: int, address: int, data: int, *_: int) -> Result:
-        """Handle ptrace(2)."""
-        if request not in REQUESTS:
+        """Handle ptrace(2) between processes that descend from the same execve(2), and so run the same program.
+
+        A separate debugger is refused at once. It would need further requests, and gdb hangs if only those fail.
+        """
+        target = thread.relative(signed(tid))
+        if request not in REQUESTS or (request == ptrace.ATTACH and target and target.program is not thread.program):
             return self.refuse(thread, "ptrace")
-        return self.debugging.request(thread, request, tid, address, data)
+        return self.debugging.request(thread, request, target, address, data) if target else -errno.ESRCH
 
     def get_parent(self, thread: Thread, *_: int) -> int:
         """Handle getppid(2). As in a PID namespace, a parent outside the container has the ID 0."""

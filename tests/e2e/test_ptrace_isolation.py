@@ -44,6 +44,45 @@ for attempt in (
     except OSError as err:
         print(errno.errorcode[err.errno])
 """
+FORKS = """
+import os, resource, sys, threading, time
+def count(start):
+    for number in range(30):
+        try:
+            start()
+        except (BlockingIOError, RuntimeError):
+            return number
+def thread():
+    threading.Thread(target=time.sleep, args=(60,), daemon=True).start()
+def zombie():
+    os.fork() or os._exit(0)
+def limits():
+    shown = [line.split()[2:4] for line in open("/proc/self/limits") if "processes" in line]
+    return *resource.getrlimit(resource.RLIMIT_NPROC), *shown[0]
+def burn():
+    while time.process_time() < 0.5:
+        pass
+exec(sys.argv[1])
+"""
+SANITIZED = """
+#include <pthread.h>
+#include <stdlib.h>
+#include <unistd.h>
+pthread_barrier_t ready;
+void *hold(void *spins) {
+    void *volatile only_on_this_stack = malloc(100);
+    pthread_barrier_wait(&ready);
+    for (;;) spins ? access("/", F_OK) : pause();
+}
+void *leak(void *unused) { return malloc(77) == unused ? &ready : NULL; }
+int main(int argc, char **argv) {
+    pthread_t thread;
+    pthread_barrier_init(&ready, NULL, 5);
+    for (long i = 0; i < 4; i++) pthread_create(&thread, NULL, hold, (void *)(i % 2));
+    pthread_barrier_wait(&ready);
+    if (argc > 1) pthread_create(&thread, NULL, leak, NULL), pthread_join(thread, NULL);
+}
+"""
 
 
 class Host(Computer):
@@ -138,7 +177,8 @@ def test_a_container_above_its_memory_limit_is_reported_as_killed_for_that(host)
 
 def test_a_mount_fails_with_an_error_that_names_the_isolation(host):
     result = host.run("ctl", *RUN, "--rm", "--privileged", "box", "mount", "-t", "tmpfs", "new", "/tmp", check=False)
-    assert result.returncode and "isolates containers with ptrace" in result.stderr
+    assert result.returncode
+    assert "mount(2) is not available, because this node isolates containers with ptrace" in result.stderr
 
 
 def test_a_bind_mount_that_must_hide_its_submounts_is_refused(host):
@@ -153,6 +193,64 @@ def test_a_sysctl_without_an_effect_is_shown_but_gets_a_warning(host):
     )
     assert result.stdout == "9\n"
     assert "net.core.somaxconn has no effect" in result.stderr
+
+
+def test_the_first_process_is_not_protected_from_a_signal_that_it_raises(host):
+    spared = "kill -TERM 1; kill -KILL 1; kill 0; (kill -TERM $$); echo alive"
+    result = host.run("ctl", *RUN, "--rm", "box", "sh", "-c", f"{spared}; kill -TERM $$; echo immortal", check=False)
+    assert (result.stdout, result.returncode) == ("alive\n", 128 + 15)
+    script = "import signal; signal.raise_signal(signal.SIGHUP)"
+    assert host.run("ctl", *RUN, "--rm", "box", "python3", "-c", script, check=False).returncode == 128 + 1
+
+
+def test_the_init_process_has_dockers_name(host):
+    assert host.sh("cat /proc/1/comm", "--init") == "docker-init\n"
+
+
+@pytest.mark.parametrize(
+    ("flags", "script", "expected"),
+    [
+        ("--pids-limit=8", "print(count(zombie), os.wait()[1], count(thread))", "7 0 1"),
+        ("--ulimit=nproc=5:9", "print(count(zombie), *limits()); os.setuid(7); print(count(thread))", "None 5 9 5 9 4"),
+        ("--user=7", "resource.setrlimit(resource.RLIMIT_NPROC, (3, 4)); print(count(zombie), *limits())", "2 3 4 3 4"),
+    ],
+)
+def test_process_limits_count_the_containers_own_threads(host, flags, script, expected):
+    result = host.run("ctl", *RUN, "--rm", flags, "box", "python3", "-c", FORKS, script)
+    assert (result.stdout.split(), result.stderr) == (expected.split(), "")
+
+
+def test_the_cgroup_files_describe_the_container_and_follow_an_update(host):
+    def read(*names: str) -> list[str]:
+        return host.ctl("container", "exec", name, "sh", "-c", f"cd /sys/fs/cgroup; cat {' '.join(names)}; :").split()
+
+    name = host.ctl(*RUN, "-d", "box", "sleep", "600").strip()
+    host.ctl("container", "exec", name, "python3", "-c", FORKS, "burn()")
+    assert 0 < int(read("memory.current", "memory/memory.usage_in_bytes")[0]) < 20 << 20
+    first, second, *_ = read("cpuacct/cpuacct.usage", "cpu.stat", "pids/pids.max")
+    assert 0.4 < (int(second) / 1e6 if first == "usage_usec" else int(first) / 1e9) < 5
+    host.ctl("container", "update", "--pids-limit=6", name)
+    assert read("pids.max", "pids.current", "pids/pids.max", "pids/pids.current") == ["6", "3"]
+    assert host.ctl("container", "exec", name, "python3", "-c", FORKS, "print(count(thread))") == "4\n"
+    host.ctl("container", "rm", "--force", name)
+
+
+def test_privileges_without_an_effect_get_a_warning(host):
+    flags = "--privileged", "--cap-add=NET_ADMIN", "--cap-add=CHOWN"
+    warnings = host.run("ctl", *RUN, "--rm", *flags, "box", "true").stderr.splitlines()
+    assert ["privileged" in line or "NET_ADMIN" in line for line in warnings if "ptrace" in line] == [True, True]
+
+
+@pytest.mark.needs("cc")
+def test_the_leak_check_of_a_sanitizer_stops_and_reads_all_threads(host):
+    program = host.own_file("sanitized/program")
+    subprocess.run(
+        ["cc", "-fsanitize=address", "-pthread", "-xc", "-", "-o", program], input=SANITIZED, text=True, check=True
+    )
+    mounts = f"--volume={program}:/program", "--volume=/usr/lib:/usr/lib:ro"
+    output = host.sh("exec 2>&1; /program; echo correct $?; /program leak; echo leaking $?", *mounts)
+    assert output.startswith("correct 0\n") and output.endswith("leaking 1\n"), output
+    assert "77 byte(s) leaked in 1 allocation(s)" in output
 
 
 def test_the_first_process_adopts_orphans(host):

@@ -179,6 +179,12 @@ def test_settings_without_an_effect_get_a_warning(host):
     assert host.sh("tuned", f"cd /proc/sys; cat {files}") == "1\n2000\t3000\n0\ntuned\n"
     until(lambda: all(f"{name} has no effect" in host.warnings("tuned") for name in (*sysctls, "NET_ADMIN")))
     assert "CHOWN" not in host.warnings("tuned")
+    assert "CPU limit" not in host.warnings("tuned")
+
+
+def test_a_cpu_limit_that_is_not_enforced_gets_a_warning(host):
+    host.start("throttled", container("main", resources={"limits": {"cpu": "10m"}}))
+    until(lambda: "The CPU limit is not enforced" in host.warnings("throttled"))
 
 
 @pytest.mark.parametrize(
