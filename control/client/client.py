@@ -144,6 +144,12 @@ class Client(Objects, Subresources, Insight):
         other._check = check
         return other
 
+    def without_warnings(self) -> Self:
+        """Return a copy of the client that ignores the server's warnings."""
+        other = copy.copy(self)
+        other._warn = None
+        return other
+
     def with_timeout(self, timeout_s: float) -> Self:
         """Return a copy of the client with a different timeout for unary calls."""
         other = copy.copy(self)

@@ -16,6 +16,10 @@ USER_METADATA = ("labels", "annotations", "finalizers")
 SUPPLIED = "knarr.dev/supplied"
 """The annotation on an object, such as a Secret, that ``ctl dev`` created to fill in a missing dependency."""
 
+TOKEN_TYPE = "kubernetes.io/service-account-token"
+ACCOUNT_NAME = "kubernetes.io/service-account.name"
+ACCOUNT_UID = "kubernetes.io/service-account.uid"
+
 ABSENT = object()
 
 
@@ -87,6 +91,10 @@ def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
         for label in ("controller-uid", "batch.kubernetes.io/controller-uid"):
             metadata.get("labels", {}).pop(label, None)
             spec["template"].get("metadata", {}).get("labels", {}).pop(label, None)
+    if kind == ("", "Secret") and result.get("type") == TOKEN_TYPE:
+        # The token is valid only in the deleted Secret. Without these fields, the cluster issues a new one.
+        result.get("data", {}).pop("token", None)
+        metadata.get("annotations", {}).pop(ACCOUNT_UID, None)
     if kind == ("", "PersistentVolumeClaim"):
         # Unbind the claim. If it still referred to its deleted volume, it would stay in the phase Lost.
         annotations = metadata.get("annotations", {})

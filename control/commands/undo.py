@@ -19,7 +19,6 @@ DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
 
 CLAIM = ("v1", "PersistentVolumeClaim")
 STATEFUL_SET = ("apps/v1", "StatefulSet")
-POD_KINDS = ("Pod", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "CronJob")
 CONTAINING = {("v1", "Namespace"), ("apiextensions.k8s.io/v1", "CustomResourceDefinition")}
 """The kinds whose deletion also deletes the objects that they contain."""
 
@@ -33,6 +32,10 @@ class Undo(NamedTuple):
     """The resource versions of the writes that this plan reverts."""
     kept_because: str = ""
     """The reason why the object must be left unchanged, or an empty string if the undo can proceed."""
+    deleted: Document | None = None
+    """If the plan recreates the object, its state before the deletion began."""
+    first_version: str = ""
+    """The resource version of the write with which the reverted change began."""
 
 
 def decide_undo(
@@ -49,6 +52,7 @@ def decide_undo(
         indexes = [at for at in range(len(past)) if _is_change(past, states, at)][-1:]
     if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
         raise Refusal(f"{title}: there is no change to undo in the retained history")
+    first_version = past[indexes[0]].resource_version
     reverted = frozenset(past[at].resource_version for at in indexes)
     before = states[indexes[0] - 1] if indexes[0] else None
     after = states[indexes[-1]]
@@ -56,8 +60,10 @@ def decide_undo(
     if now is None:
         if after is not None and not _is_deleting(after):  # a later change has deleted the object
             return Undo(None, None, reverted)
-        last = next(state for state in reversed(states) if state is not None)
-        return Undo(None, recreate(title, last), reverted)
+        known = [(at, state) for at, state in enumerate(states) if state is not None]
+        intact = [(at, state) for at, state in known if not _is_deleting(state)]
+        at, deleted = (intact or known)[-1]
+        return Undo(None, recreate(title, known[-1][1]), reverted, "", deleted, past[at + 1].resource_version)
     after = _require_same(title, after, now)
     if before is None:
         later = [version for version in past[indexes[-1] + 1 :] if not is_component(version)]
@@ -67,7 +73,7 @@ def decide_undo(
             )
         return Undo(now, None, reverted, reason_to_keep(now, None))
     desired = revert_update(title, before, after, now)
-    return Undo(now, desired, reverted, reason_to_keep(now, desired))
+    return Undo(now, desired, reverted, reason_to_keep(now, desired), first_version=first_version)
 
 
 def revert_update(title: str, before: Document, after: Document, now: Document) -> Document:
@@ -131,21 +137,17 @@ def deletes_claims(current: Document, desired: Document) -> bool:
     if type_of(desired) != STATEFUL_SET or not desired.get("spec", {}).get("volumeClaimTemplates"):
         return False
     policy = desired["spec"].get("persistentVolumeClaimRetentionPolicy", {})
-    return policy.get("whenScaled") == "Delete" and _removes_pods(current, desired)
+    return policy.get("whenScaled") == "Delete" and _scales_down(current, desired)
 
 
-def deletes_ephemeral_volumes(current: Document, desired: Document | None) -> bool:
-    """Whether an update, or a deletion if ``desired`` is None, deletes pods that have ephemeral volumes."""
-    spec = current.get("spec", {})
-    if current["kind"] not in POD_KINDS or current["apiVersion"] not in ("v1", "apps/v1", "batch/v1"):
+def removes_pods(current: Document, desired: Document) -> bool:
+    """Whether an update of a workload makes its controller delete or replace pods."""
+    if "template" not in current.get("spec", {}) or current["spec"].get("replicas") == 0:
         return False
-    pod = spec.get("jobTemplate", current).get("spec", {}).get("template", current)
-    if not any("ephemeral" in volume for volume in pod.get("spec", {}).get("volumes", ())):
-        return False
-    return desired is None or _removes_pods(current, desired) or spec.get("template") != desired["spec"].get("template")
+    return _scales_down(current, desired) or current["spec"]["template"] != desired["spec"].get("template")
 
 
-def _removes_pods(current: Document, desired: Document) -> bool:
+def _scales_down(current: Document, desired: Document) -> bool:
     def ordinals(obj: Document) -> range:
         start = obj["spec"].get("ordinals", {}).get("start", 0)
         return range(start, start + obj["spec"].get("replicas", 1))

@@ -118,7 +118,7 @@ def _healthy(container: Container) -> str:
         return "is running" + {"healthy": " and healthy", "starting": ", and its health check has not passed yet"}.get(
             container.health, ""
         )
-    if state["Status"] == "exited" and state["ExitCode"]:
+    if state["Status"] == "exited" and (state["ExitCode"] or container.was_stopped):
         return f"was stopped or killed (exit code {state['ExitCode']})"
     if state["Status"] == "exited":
         return "has exited with code 0: a container stops when its main process does"

@@ -66,6 +66,20 @@ class Container:
         return "ServedBy" in self.details.get("Knarr", {})
 
     @property
+    def was_stopped(self) -> bool:
+        """Whether the container has exited because it was told to stop."""
+        return self.details.get("Knarr", {}).get("WasStopped", False)
+
+    @property
+    def check_output(self) -> str:
+        """The output of the last health check if that has failed, or else its exit code. It is empty otherwise."""
+        health = self.state.get("Health")
+        results = health.get("Log") if health else None
+        if not results or not results[-1].get("ExitCode"):
+            return ""
+        return results[-1].get("Output", "").strip() or f"exit code {results[-1]['ExitCode']}"
+
+    @property
     def health(self) -> str:
         """The container's health status, or "" if the container has no health check."""
         health = self.state.get("Health")
@@ -97,7 +111,7 @@ class Container:
 
     def judge(self) -> Health:
         """Return the container's state, and the reason for it."""
-        return judge_container(self.state, self.details["RestartCount"], self.uptime_s)
+        return judge_container(self.state, self.details["RestartCount"], self.uptime_s, self.was_stopped)
 
     def label(self, name: str) -> str:
         """The value of one of Compose's labels, such as ``project``."""

@@ -140,6 +140,8 @@ class HostConfig(TypedDict):
 class KnarrDetails(TypedDict):
     """The knarr-specific fields in the response to a container inspection."""
 
+    WasStopped: NotRequired[bool]
+    """Whether the container's last run ended because it was told to stop."""
     ServedBy: NotRequired[str]
     """The program on the host that handles traffic in place of this container."""
 

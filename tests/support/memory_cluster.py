@@ -74,6 +74,9 @@ class RecordingCluster(MemoryCluster):
         """Writes without a trace count as those of a controller."""
         self._trace_id = trace_id
 
+    def without_warnings(self):
+        return self
+
     async def changes(self, request):
         return SimpleNamespace(versions=self._versions[::-1])
 

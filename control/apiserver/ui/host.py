@@ -3,7 +3,7 @@
 - ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts. Any
   signed-in user may read this endpoint.
 - ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary says whether the
-  container is healthy. For a failing container, it also quotes the error from the log.
+  container is healthy. For a failing container, it also quotes the error from the health check or the log.
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given. The header
   ``Knarr-Log-Cut`` then says whether earlier lines were omitted. Over a WebSocket, it follows the log across restarts,
   and closes normally only if the container was removed and all of its lines were sent.
@@ -43,8 +43,7 @@ from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
 lazy from knarr.control.apiserver.ui.terminal import serve_terminal
 lazy from knarr.control.apiserver.ui.verdicts import to_verdict
-lazy from knarr.control.insight.health.containers import judge_container
-lazy from knarr.control.insight.health.states import Health, State
+lazy from knarr.control.insight.docker_subject import Container
 lazy from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
 
 if TYPE_CHECKING:
@@ -215,24 +214,16 @@ class Host:
     async def _judge(self, container_id: str) -> dict[str, Any]:
         details = await self._engine.get_json(f"/containers/{container_id}/json")
         uptime_s = time.time() - datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
-        health = judge_container(details["State"], details["RestartCount"], uptime_s)
-        if health.state is State.COMPLETED and await self._was_stopped(details):
-            health = Health(State.STOPPED, "Stopped", "it exited with code 0")
-        error_line = ""
-        if health.is_problem:
+        container = Container(details, uptime_s=uptime_s)
+        health = container.judge()
+        summary = {"verdict": to_verdict(health), "errorLine": "", "checkLine": ""}
+        if container.is_running and container.health == "unhealthy":
+            summary["checkLine"] = find_error(container.check_output.splitlines()).text
+        elif health.is_problem:
             with suppress(errors.Unavailable):  # a container may have no log
                 output = await self._read_log(container_id, f"stdout=1&stderr=1&tail={LINES_READ_MAX}")
-                error_line = await offload.compute(lambda text: find_error(text.splitlines()).text, output)
-        return {"verdict": to_verdict(health), "errorLine": error_line}
-
-    async def _was_stopped(self, details: dict[str, Any]) -> bool:
-        """Return whether a container that exited with code 0 was told to stop, as opposed to having done its work."""
-        actions = [event["Action"] for event in await self._past_events(details["Id"], "start", "kill", "stop")]
-        if actions:
-            return bool(actions[-1] != "start")
-        # The engine forgets events when it restarts. A container with these settings is meant to keep running.
-        config = details["HostConfig"]
-        return bool(config["PortBindings"]) or config["RestartPolicy"]["Name"] in ("always", "unless-stopped")
+                summary["errorLine"] = await offload.compute(lambda text: find_error(text.splitlines()).text, output)
+        return summary
 
     async def _past_events(self, container_id: str, *actions: str) -> list[dict[str, Any]]:
         body, _ = await self._engine.get(f"{_events_path(container_id, *actions)}&since=1&until={time.time():.6f}")
@@ -304,9 +295,8 @@ def summarize(container: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def summarize_details(details: dict[str, Any], stats: dict[str, Any], events: list[dict[str, Any]]) -> dict[str, Any]:
+def summarize_details(details: Any, stats: dict[str, Any], events: list[dict[str, Any]]) -> dict[str, Any]:
     """Extract what a container's panel shows. The environment is omitted, because it may contain passwords."""
-    checks = (details["State"].get("Health") or {}).get("Log") or []
     memory = stats["memory_stats"]
     counters = memory.get("stats") or {}
     usage = {
@@ -317,23 +307,49 @@ def summarize_details(details: dict[str, Any], stats: dict[str, Any], events: li
     }
     return {
         "addresses": {name: item["IPAddress"] for name, item in details["NetworkSettings"]["Networks"].items()},
-        "mounts": [
-            f"{item.get('Name') or item['Source'] or item['Type']} → {item['Destination']}"
-            for item in details["Mounts"]
-        ],
-        "checkOutput": checks[-1]["Output"] if checks and checks[-1]["ExitCode"] else "",
+        "mounts": _describe_mounts(details),
+        "checkOutput": Container(details).check_output,
         "isAutoRemoved": details["HostConfig"]["AutoRemove"],
         "limits": {"cpu": details["HostConfig"]["NanoCpus"] / 1e9, "memory": details["HostConfig"]["Memory"]},
         "usage": usage if memory.get("limit") else None,
-        "events": [
-            {
-                "at": item["timeNano"] // 10**6,
-                "action": item["Action"],
-                "code": item["Actor"]["Attributes"].get("exitCode"),
-            }
-            for item in events[-EVENTS_MAX:]
-        ],
+        "events": _list_events(details, events)[-EVENTS_MAX:],
     }
+
+
+def _describe_mounts(details: dict[str, Any]) -> list[str]:
+    mounts = [
+        (item.get("Name") or item["Source"] or item["Type"], item["Destination"], item["RW"])
+        for item in details["Mounts"]
+    ]
+    for path, options in (details["HostConfig"].get("Tmpfs") or {}).items():  # Docker lists these only here
+        mounts.append(("tmpfs", path, "ro" not in options.split(",")))
+    return [f"{source} → {path}{'' if is_writable else ' (read-only)'}" for source, path, is_writable in mounts]
+
+
+def _list_events(details: Any, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return a container's events, oldest first.
+
+    The engine keeps only the last few events of all containers, so the container's record supplies those that are gone.
+    """
+    items = [
+        {
+            "at": event["timeNano"] // 10**6,
+            "action": event["Action"],
+            "code": event["Actor"]["Attributes"].get("exitCode"),
+        }
+        for event in events
+    ]
+    state = details["State"]
+    recorded = {"create": details["Created"], "start": state["StartedAt"]}
+    if state["Status"] in ("exited", "restarting"):
+        applies = {"oom": state["OOMKilled"], "die": True, "stop": Container(details).was_stopped}
+        recorded |= {action: state["FinishedAt"] for action in applies if applies[action]}
+    retained = {item["action"] for item in items}
+    for action, stamp in recorded.items():
+        at = int(datetime.fromisoformat(stamp).timestamp() * 1000)
+        if action not in retained and at > 0:
+            items.append({"at": at, "action": action, "code": str(state["ExitCode"])})
+    return sorted(items, key=lambda item: item["at"])
 
 
 def summarize_image(image: dict[str, Any], containers: list[dict[str, Any]]) -> dict[str, Any]:

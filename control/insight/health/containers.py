@@ -16,8 +16,8 @@ START_ERROR = "StartError"
 OUT_OF_MEMORY = "OOMKilled"
 
 
-def judge_container(state: ContainerState, restarts: int = 0, uptime_s: float = 0) -> Health:
-    """Return a container's health, given the ``State`` and ``RestartCount`` that the Docker Engine API reports."""
+def judge_container(state: ContainerState, restarts: int = 0, uptime_s: float = 0, was_stopped: bool = False) -> Health:
+    """Return a container's health, given the ``State``, ``RestartCount`` and ``WasStopped`` that the engine reports."""
     status = state["Status"]
     if status == "running":
         return _judge_running(state, restarts, uptime_s)
@@ -33,7 +33,7 @@ def judge_container(state: ContainerState, restarts: int = 0, uptime_s: float = 
     message = f"it exited with code {code}"
     if status == "restarting":
         return Health(State.FAILING, CRASH_LOOP, message)
-    if code in STOPPED_CODES:
+    if was_stopped or code in STOPPED_CODES:
         return Health(State.STOPPED, "Stopped", message)
     return Health(State.FAILING, CRASHED, message) if code else Health(State.COMPLETED)
 

@@ -98,6 +98,8 @@ class State:
     is_oom_killed: bool = False
     stopped_at: int = 0
     """The time at which the user stopped the container. Starting the container resets the value to 0."""
+    is_shut_down: bool = False
+    """Whether the engine's shutdown stopped the container. Unlike ``stopped_at``, it prevents no restart."""
     restarts: int = 0
     delay_ms: int = 0
     """The backoff delay before the most recent automatic restart."""
@@ -106,6 +108,11 @@ class State:
     health: Health | None = None
     cri_id: str = ""
     """The ID of the last CRI container started. It is used to find the writable layer if a record is damaged."""
+
+    @property
+    def was_stopped(self) -> bool:
+        """Whether the last run ended because the container was told to stop."""
+        return self.status == "exited" and (self.is_shut_down or 0 < self.stopped_at <= self.finished_at)
 
 
 @dataclass(eq=False)

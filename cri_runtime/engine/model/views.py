@@ -83,6 +83,7 @@ def to_inspect_response(
             "Container": container.cri_id,
             "Attempt": attempt,
             "Cgroup": container.cgroup,
+            "WasStopped": state.was_stopped,
             **({"ServedBy": container.interceptor} if container.interceptor else {}),
         },
     }

@@ -6,7 +6,8 @@ The deployment target observes the containers, and changes the status with these
 - ``wait`` sets ``STARTING``, and records the reason.
 - ``linger`` is like ``wait``, for a server that is slow to open its port.
 - ``settle`` sets ``READY`` or ``COMPLETED``.
-- ``unsettle`` goes back from ``READY`` or ``COMPLETED`` to ``STARTING``.
+- ``unsettle`` goes back from ``READY``, ``COMPLETED`` or ``STOPPED`` to ``STARTING``.
+- ``stop`` sets ``STOPPED``.
 - ``fail`` sets ``FAILED``, and records the problem.
 
 ``unsettle`` does not clear ``FAILED``, so a crash-looping service stays failed between crashes. ``with_builds`` adds
@@ -45,6 +46,7 @@ class State(StrEnum):
     STARTING = "starting"
     READY = "ready"
     COMPLETED = "completed"
+    STOPPED = "stopped"
     FAILED = "failed"
     LOCAL = "local"
     """A display-only state for a service that runs as a host program through ``--local``."""
@@ -131,10 +133,18 @@ class ServiceStatus:
         self.reported = frozenset()
 
     def unsettle(self) -> None:
-        """Move a ready or completed service back to the starting state."""
-        if self.is_settled:
+        """Move a ready, completed or stopped service back to the starting state."""
+        if self.is_settled or self.state is State.STOPPED:
             self.state = State.STARTING
             self.announced = None
+
+    def stop(self) -> bool:
+        """Record that another command has stopped the service, and return whether that is new."""
+        is_new = self.state is not State.STOPPED
+        self.state = State.STOPPED
+        self.error = ""
+        self.announced = None
+        return is_new
 
     def fail(self, problem: str, identity: str = "", brief: str = "") -> bool:
         """Record a failure, and return whether it has not been reported before.

@@ -11,8 +11,9 @@ from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_message, message_type
 from knarr.control.client import Client, errors
+from knarr.control.commands.losses import Survey, deletes_anything, find_losses, find_missing, prepare_recreation
 from knarr.control.commands.messages import Refusal, format_name
-from knarr.control.commands.undo import decide_undo, deletes_claims, deletes_ephemeral_volumes, earlier_dev_images
+from knarr.control.commands.undo import Document, decide_undo, earlier_dev_images
 from knarr.control.insight.changes import changes
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
@@ -20,9 +21,8 @@ from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.ctl.verbs.insight.history import reference
-from knarr.ctl.verbs.insight.undo_safety import find_owned_claim, find_survivor, list_contents
+from knarr.ctl.verbs.insight.undo_safety import find_owned_claim, find_survivor, list_contents, take_survey
 from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
-from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.protos.knarr import insight_pb2 as pb
 lazy from knarr.ctl.projects.watch.images import Images
 
@@ -42,6 +42,9 @@ AUTHOR_SYNC_S = 3.0
 
 POLL_S = 0.3
 
+CHECKS = 6
+"""How often the result is checked while controllers may still recreate the dependents of a restored object."""
+
 ATTEMPTS = 5
 """The number of attempts if a write conflicts."""
 
@@ -57,6 +60,9 @@ class UndoPlan:
     """The resource versions that this plan reverts."""
     kept_because: str = ""
     """The reason why the object must be left unchanged, or an empty string if the undo can proceed."""
+    deleted: Document | None = None
+    first_version: str = ""
+    """See ``knarr.control.commands.undo.Undo`` for these two fields."""
 
     @property
     def deletes(self) -> bool:
@@ -72,6 +78,22 @@ class UndoPlan:
             return "unchanged" if self.desired is None else "created"
         return "deleted" if self.desired is None else "reverted"
 
+    @property
+    def deletion(self) -> tuple[Document, Document | None] | None:
+        """The object before and after the plan's write, if that write deletes the object or its pods."""
+        if self.kept_because or self.current is None:
+            return None
+        change = to_json(self.current), None if self.desired is None else to_json(self.desired)
+        return change if deletes_anything(*change) else None
+
+    @property
+    def reverted_deletion(self) -> tuple[Document, Document | None] | None:
+        """The object before and after the change that the plan reverts, if that change deleted it or its pods."""
+        if self.kept_because or self.desired is None:
+            return None
+        change = self.deleted or to_json(self.desired), None if self.current is None else to_json(self.current)
+        return change if deletes_anything(*change) else None
+
     def print_changes(self) -> None:
         """Print the changes that the plan would make."""
         if self.kept_because:
@@ -84,26 +106,9 @@ class UndoPlan:
             cli.inform(f"{self.title}: create it again, as it was when it was deleted")
             if self.desired.DESCRIPTOR.name == "Namespace":
                 cli.inform("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
-            elif isinstance(self.desired, PersistentVolumeClaim):
-                cli.inform("  This does not restore the data of its volume.")
-            else:
-                cli.inform("  This does not restore objects that it owned. Controllers may create new ones.")
             return None
         for text in changes(self.current, self.desired):
             cli.inform(f"{self.title}: {text}")
-
-    def warn_about_data(self) -> None:
-        """Print a warning if the plan deletes ephemeral volumes, or cannot bring back data that the change deleted."""
-        current = None if self.current is None else to_json(self.current)
-        desired = None if self.desired is None else to_json(self.desired)
-        if self.kept_because:
-            return
-        if current and deletes_ephemeral_volumes(current, desired):
-            cli.inform("  This deletes pods, and the data in their ephemeral volumes.")
-        elif desired and (
-            deletes_ephemeral_volumes(desired, current) or (current and deletes_claims(desired, current))
-        ):
-            cli.inform("  This does not restore the data in the volumes of the deleted pods.")
 
 
 @cluster_command()
@@ -133,18 +138,65 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
     plans = await _cancel_unsafe_deletions(client, [await _plan(client, *target) for target in targets])
     for plan in plans:
         await _check(context, client, plan)
-    for plan in plans:
+    losses = await _describe_losses(client, plans)
+    for plan, text in zip(plans, losses, strict=True):
         plan.print_changes()
-        plan.warn_about_data()
+        if text:
+            cli.inform(f"  This may also delete {text}.")
     if all(plan.kept_because for plan in plans):
         raise CtlError("nothing was undone: if you do not need these objects, remove them with 'ctl delete'")
     if not yes:
         if not _confirm():
             raise Failure(1)
         plans = await _cancel_unsafe_deletions(client, plans)  # objects may have been added while it waited
+        if any(new not in ("", old) for old, new in zip(losses, await _describe_losses(client, plans), strict=True)):
+            raise CtlError("nothing was undone, because what would be deleted has changed meanwhile: try again")
+    survey = await take_survey(client, [plan.deleted for plan in plans if plan.deleted])
     for (ref, _), plan in zip(targets, plans, strict=True):
-        executed = await _execute(client, ref, plan)
+        executed = await _execute(client, ref, _without_lost_owners(plan, survey))
         cli.inform(f"{plan.title} {executed.outcome}")
+    await _report_missing(client, plans)
+
+
+async def _describe_losses(client: Client, plans: Sequence[UndoPlan]) -> list[str]:
+    """Return for each plan what it may delete apart from its own object, or "" if it is proved to delete nothing."""
+    deletions = [plan.deletion for plan in plans]
+    survey = await take_survey(client, [deletion[0] for deletion in deletions if deletion])
+    return [find_losses(*deletion, survey).describe() if deletion else "" for deletion in deletions]
+
+
+def _without_lost_owners(plan: UndoPlan, survey: Survey) -> UndoPlan:
+    if plan.deleted is None:
+        return plan
+    return replace(plan, desired=from_json(prepare_recreation(to_json(plan.desired), survey), type(plan.desired)))
+
+
+async def _report_missing(client: Client, plans: Sequence[UndoPlan]) -> None:
+    """Check the result of the executed plans, and print what the reverted change deleted for good."""
+    checked = [(plan, deletion) for plan in plans if (deletion := plan.reverted_deletion)]
+    if not checked:
+        return
+    subjects = [before for _, (before, _) in checked]
+    earlier = await take_survey(client, subjects, str(min(int(plan.first_version) for plan, _ in checked) - 1))
+    for attempt in range(CHECKS):
+        time.sleep(attempt and POLL_S)  # noqa: ASYNC251 - there is no event loop
+        survey = await take_survey(client, subjects)
+        results = [
+            find_missing(*change, earlier, await _read(client, plan.desired), survey) for plan, change in checked
+        ]
+        if all(missing.is_final for missing in results):
+            break
+    for (plan, _), missing in zip(checked, results, strict=True):
+        if text := missing.describe():
+            cli.inform(f"{plan.title} is only partly restored. This did not come back: {text}.")
+
+
+async def _read(client: Client, obj: Any) -> Document | None:
+    """Return the current state of an object, or None if it is gone."""
+    try:
+        return to_json(await client.get(type(obj), obj.metadata.name, obj.metadata.namespace))
+    except errors.NotFound:
+        return None
 
 
 async def _cancel_unsafe_deletions(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
@@ -266,7 +318,9 @@ def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[s
         raise CtlError(str(err)) from err
     current = decision.current and from_json(decision.current, kind.message)
     desired = decision.desired and from_json(decision.desired, kind.message)
-    return UndoPlan(title, current, desired, decision.versions, decision.kept_because)
+    return UndoPlan(
+        title, current, desired, decision.versions, decision.kept_because, decision.deleted, decision.first_version
+    )
 
 
 async def _execute(client: Client, ref: pb.ObjectRef, plan: UndoPlan) -> UndoPlan:

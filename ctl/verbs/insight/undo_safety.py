@@ -1,4 +1,4 @@
-"""Finds the objects that would be lost if ``ctl undo`` deleted a namespace, a CRD or the owner of a claim.
+"""Finds the objects that would be lost if ``ctl undo`` deleted an object.
 
 An undo never deletes a namespace or a CRD that contains objects which other commands have created.
 """
@@ -7,12 +7,41 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from knarr.control.api.codec import to_json
 from knarr.control.api.kinds import KNOWN, UnknownKind, by_message, message_type
 from knarr.control.client import Client, errors
+from knarr.control.commands.losses import Survey
 from knarr.control.commands.messages import format_name
+from knarr.control.commands.undo import Document
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 NAMESPACE_DEFAULTS = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
+
+
+async def take_survey(client: Client, subjects: Sequence[Document], version: str = "") -> Survey:
+    """List the objects that may own ``subjects`` or depend on them, now or as they were at a resource version."""
+    if not subjects:
+        return Survey((), is_complete=True)
+    await client.learn()
+    client = client.without_warnings()  # some of the kinds are deprecated
+    namespaces = {obj["metadata"].get("namespace") for obj in subjects}
+    namespace = namespaces.pop() if len(namespaces) == 1 else None
+    owner_kinds = {owner["kind"] for obj in subjects for owner in obj["metadata"].get("ownerReferences", ())}
+    match = "Exact" if version else ""
+    objects: list[Document] = []
+    is_complete = True
+    for kind in KNOWN.stored():
+        if kind.native == "Event" or (namespace and not kind.namespaced and kind.kind not in owner_kinds):
+            continue
+        scope = namespace if kind.namespaced else None
+        try:
+            page = await client.list(kind.message, scope, resource_version=version, resource_version_match=match)
+        except errors.ApiError:
+            is_complete = False
+            continue
+        head = {"apiVersion": kind.api_version, "kind": kind.kind}
+        objects += [{**head, "metadata": to_json(obj.metadata)} for obj in page.items]
+    return Survey(objects, is_complete)
 
 
 async def list_contents(client: Client, container: Any) -> list[Any]:

@@ -222,6 +222,19 @@ def test_a_pod_is_explained_traced_and_restored(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "story", "--now")
 
 
+def test_undo_says_what_goes_with_an_object_and_what_did_not_come_back(cluster: Any) -> None:
+    cluster.ctl("create", "deployment", "past", "--image=first", "--replicas=0")
+    cluster.ctl("wait", "--for=jsonpath={.status.observedGeneration}", "deployment/past")
+    [first] = cluster.ctl("get", "replicasets", "-l", "app=past", "-o", "jsonpath={.items[*].metadata.name}").split()
+    declined = cluster.run("undo", stdin="n")
+    assert f"may also delete ReplicaSet {first}" in declined.stdout and not declined.stderr
+    cluster.ctl("set", "image", "deployment/past", "first=second")
+    cluster.ctl("rollout", "status", "deployment/past")
+    cluster.ctl("delete", "deployment/past")
+    assert f"This did not come back: ReplicaSet {first} (rollout history).\n" in cluster.ctl("undo", "--yes")
+    cluster.ctl("delete", "deployment/past")
+
+
 def test_undo_reverts_a_new_crd_with_its_objects(cluster: Any) -> None:
     files = [f"--filename={EXAMPLES}/operator/{name}.yaml" for name in ("definition", "hello")]
     cluster.ctl("apply", *files)

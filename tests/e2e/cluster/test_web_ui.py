@@ -214,10 +214,13 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
             before = cluster.get("deployment", "shop")["spec"]
             await browser.sees(label, "#details")
             await browser.choose(label)
+            if label == "Delete":
+                await browser.sees("the logs and files of its containers", "#toast")
+                await browser.choose("Confirm")
             await browser.sees(f"Done: {command}", "#toast")
             assert before not in [deployment["spec"] for deployment in cluster.get("deployments")["items"]]
             await browser.choose("Revert")
-            await browser.sees(f"Reverted: {command}", "#toast")
+            await browser.sees("Only partly reverted." if label == "Delete" else f"Reverted: {command}", "#toast")
             assert cluster.get("deployment", "shop")["spec"] == before
         await browser.screenshot(screenshots / "changes.png")
 

@@ -15,6 +15,8 @@ from support.waiting import until_async
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-long installs it")
 
+REST = True  # the cluster issues tokens only with the HTTP API
+
 SLEEP = ("python3", "-c", "import time; time.sleep(1e6)")
 GADGETS = """
 apiVersion: apiextensions.k8s.io/v1
@@ -89,8 +91,10 @@ async def test_the_actions_on_a_deployment_agree_with_ctl(cluster: Any, browser:
     await click(browser, "Revert", "Reverted:")
     assert cluster.get("deployment", "web")["spec"] == undone["spec"]
 
-    await click(browser, "Delete", "Done: ctl delete", times=2)
-    await click(browser, "Revert", "Reverted:")
+    await click(browser, "Delete", "(rollout history)", times=2)
+    await click(browser, "Confirm", "Done: ctl delete", times=2)
+    await click(browser, "Revert", "Only partly reverted. This did not come back: ReplicaSet web-")
+    assert (await browser.run("toast.innerText")).count("ReplicaSet") == 1, "the current revision is back"
     cluster.ctl("rollout", "pause", "deployment/web")
     await click(browser, "Restart", "can't restart paused deployment")
     cluster.ctl("delete", "deployment", "web")
@@ -115,19 +119,23 @@ async def test_revert_restores_the_whole_object_or_delete_asks_first(cluster: An
     }.items():
         before = content(name)
         await show(browser, route, f" delete {name}")
-        await click(browser, "Delete", f"Done: ctl delete {name}")
+        is_custom = name.startswith("gadget")  # its operator could delete anything
+        if is_custom:
+            await click(browser, "Delete", "may also delete whatever a controller removes")
+        await click(browser, "Confirm" if is_custom else "Delete", f"Done: ctl delete {name}")
         await browser.sees("The object was deleted.", "#details")
-        await click(browser, "Revert", f"Reverted: ctl delete {name}")
+        await click(browser, "Revert", "back: whatever a controller" if is_custom else f"Reverted: ctl delete {name}")
         assert content(name) == before
     assert "a=b,c" in cluster.ctl("get", "clusterrole", "a=b,c")
     cluster.ctl("delete", "clusterrole", "a=b,c")
 
     await show(browser, "pods/default/slow", " delete pod/slow")
     cluster.ctl("wait", "--for=condition=Ready", "pod/slow")
-    await click(browser, "Delete", "Done: ctl delete pod/slow")
+    await click(browser, "Delete", "the logs and files of its containers")
+    await click(browser, "Confirm", "Done: ctl delete pod/slow")
     await click(browser, "Revert", "Waiting for the old object")  # the program ignores SIGTERM, because it is PID 1
     cluster.ctl("delete", "pod", "slow", "--force", "--wait=false")
-    await browser.sees("Reverted: ctl delete pod/slow", "#toast")
+    await browser.sees("did not come back: the logs and files of its containers. ctl delete pod/slow", "#toast")
     cluster.ctl("delete", "pod", "slow", "--force")
 
     cluster.ctl("wait", "--for=condition=Complete", "job/once")
@@ -136,12 +144,13 @@ async def test_revert_restores_the_whole_object_or_delete_asks_first(cluster: An
     await click(browser, "Delete", "cannot be reverted, because it belongs to Job once")
     await click(browser, "Confirm", f"Done: ctl delete pod/{pod}")
     await show(browser, "jobs/default/once", " delete job/once")
-    await click(browser, "Delete", "Done: ctl delete job/once")
-    await click(browser, "Revert", "Reverted: ctl delete job/once")
+    await click(browser, "Delete", "a recreated Job runs again")
+    await click(browser, "Confirm", "Done: ctl delete job/once")
+    await click(browser, "Revert", "did not come back: its progress (a recreated Job runs again). ctl delete job/once")
     cluster.ctl("delete", "job", "once")
 
     await show(browser, "customresourcedefinitions.apiextensions.k8s.io//gadgets.example.com", " delete custom")
-    await click(browser, "Delete", "all of its objects are deleted with it")
+    await click(browser, "Delete", "may also delete Gadget kept")
     await browser.press("Enter")
     assert await browser.run("toast.hidden") and cluster.get("gadget/kept")
 
@@ -180,6 +189,23 @@ async def test_an_action_that_deletes_data_asks_first(cluster: Any, browser: Bro
     await click(browser, "Scale to 0", "claims of the removed pods")
     assert cluster.get("statefulset/db")["spec"]["replicas"] == 1
     cluster.ctl("delete", "statefulset/db", "gadget/db")
+
+    create("ServiceAccount", "robot")
+    token = {"name": "robot-token", "annotations": {"kubernetes.io/service-account.name": "robot"}}
+    create("Secret", "", metadata=token, type="kubernetes.io/service-account-token")
+    cluster.ctl("wait", "--for=jsonpath={.data.token}", "secret/robot-token")
+    await show(browser, "serviceaccounts/default/robot", " delete serviceaccount/robot")
+    await click(browser, "Delete", "may also delete Secret robot-token, the tokens")
+    await click(browser, "Confirm", "Done:")
+    await click(browser, "Revert", "did not come back: Secret robot-token, the tokens")
+
+    robot = {"apiVersion": "v1", "kind": "ServiceAccount", "name": "robot"}
+    create("ConfigMap", "child", owners=[{**robot, "uid": cluster.get("sa/robot")["metadata"]["uid"]}])
+    await show(browser, "configmaps/default/child", " delete configmap/child")
+    await click(browser, "Delete", "Done: ctl delete configmap/child")
+    cluster.ctl("delete", "sa/robot")
+    await click(browser, "Revert", "did not come back: its reference to the owner ServiceAccount robot.")
+    assert "ownerReferences" not in cluster.get("configmap/child")["metadata"]
 
 
 async def test_a_copied_command_hits_its_object_in_any_terminal(cluster: Any, browser: Browser) -> None:
@@ -234,11 +260,17 @@ async def test_services_containers_and_missing_permissions(cluster: Any, browser
     await show(browser, "services/default/shop", 'cannot list resource "endpointslices"')
     await show(browser, "pods/kube-system/any", 'cannot list resource "pods"')
     await show(browser, "deployments/default/lost", "Actions")
-    await click(browser, "Scale to 0", "Done: ctl scale")
+    await click(browser, "Scale to 0", "dependents that could not be listed")
+    await click(browser, "Confirm", "Done: ctl scale")
     assert cluster.get("deployment", "lost")["spec"]["replicas"] == 0
-    await click(browser, "Revert", "Reverted:")
+    await click(browser, "Revert", "Only partly reverted.")
     assert cluster.get("deployment", "lost")["spec"]["replicas"] == 1
-    await click(browser, "Restart", 'cannot patch resource "deployments"')
+    await click(browser, "Restart", "Restart deployment/lost?")
+    await click(browser, "Confirm", 'cannot patch resource "deployments"')
+
+    cluster.ctl("create", "rolebinding", "view", "--clusterrole=view", "--user=ann")
+    pod = cluster.get("pods", "-l", "app=shop")["items"][0]["metadata"]["name"]
+    await show(browser, f"pods/default/{pod}", "CPU", "#details .chart")
 
 
 async def test_a_sign_out_reaches_a_cluster_that_was_stopped(cluster: Any, browser: Browser) -> None:

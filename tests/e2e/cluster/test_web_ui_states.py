@@ -48,6 +48,12 @@ async def test_nodes_terminals_and_init_containers(cluster: Any, browser: Browse
     cluster.ctl("run", "init", "--image=python:host", "--restart=Never", f"--overrides={spec}")
     await browser.sees("3 pods: 1 ready, 1 failing, 1 completed.", "#summary")
     await show(browser, "pods/default/init/log", "no schema")
+    spec = json.dumps({"spec": {"containers": [{**setup, "name": "fine", "command": SERVER}, setup]}})
+    cluster.ctl("run", "pair", "--image=python:host", "--restart=Never", f"--overrides={spec}")
+    cluster.ctl("wait", "--for=jsonpath={.status.containerStatuses[1].state.terminated.exitCode}=1", "pod/pair")
+    await show(browser, "pods/default/pair", "pair", "#details-title")
+    await show(browser, "pods/default/pair/log", "no schema")
+    cluster.ctl("delete", "pod/pair")
 
     list_commands = partial(cluster.ctl, "exec", "web", "--", "python3", "-c", COMMANDS)
     await closing_ends_background_jobs(browser, "pods/default/web", list_commands)
@@ -70,6 +76,9 @@ async def test_a_stopped_server_has_not_completed(cluster: Any, browser: Browser
     await browser.run("moment.value = -1; moment.dispatchEvent(new Event('input'))")
     await browser.sees("have no history", "#notice")
     await show(browser, "docker//db", "as it is now")
+    cluster.ctl("container", "rename", "db", "store")
+    await browser.sees("store", "#details-title")
+    await browser.sees("Stopped.", "#details")
 
 
 async def test_a_container_has_what_a_pod_has(cluster: Any, browser: Browser, tmp_path: Path) -> None:
@@ -79,20 +88,22 @@ async def test_a_container_has_what_a_pod_has(cluster: Any, browser: Browser, tm
         await browser.sees(message, "#toast")
 
     check = {"test": ["CMD", "sh", "-c", "echo no database; exit 1"], "interval": "1s", "retries": 1}
-    web = {"image": "python:host", "command": SERVER, "volumes": ["data:/data"], "healthcheck": check}
+    web = {"image": "python:host", "command": SERVER, "volumes": ["data:/data:ro"], "healthcheck": check}
+    web["tmpfs"] = ["/scratch"]
     compose = tmp_path / "compose.yaml"
     compose.write_text(json.dumps({"name": "shop", "services": {"web": web}, "volumes": {"data": {}}}))
     cluster.ctl("compose", "-f", str(compose), "up", "-d")
     [details] = json.loads(cluster.ctl("container", "inspect", "shop-web-1"))
     address = details["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]
     await browser.sees("shop\nweb-1", "#links")
+    await browser.sees("no database", "#failing")
     await browser.choose("Containers")
     await browser.sees("shop-web-1", "#resources")
     await browser.choose("shop-web-1")
     for text in (
         address,
         "shop_default",
-        "shop_data → /data",
+        "shop_data → /data (read-only), tmpfs → /scratch",
         "no database",
         "Became unhealthy.",
         "Memory",
@@ -117,6 +128,11 @@ async def test_a_container_has_what_a_pod_has(cluster: Any, browser: Browser, tm
     cluster.ctl("container", "run", "-d", "--rm", "--name=once", "python:host", *SERVER)
     await show(browser, "docker//once", " container stop once")
     await click("Stop", "cannot be reverted")
+    cluster.ctl("container", "run", "-d", "--name=deaf", "python:host", "python3", "-c", "import time; time.sleep(1e6)")
+    await show(browser, "docker//deaf", " container stop deaf")
+    await click("Stop", "In progress … ctl container stop deaf")
+    cluster.ctl("container", "kill", "deaf")
+    await browser.sees("Done: ctl container stop deaf", "#toast")
 
 
 async def test_rights_that_are_granted_later_need_no_reload(cluster: Any, browser: Browser) -> None:
@@ -125,6 +141,30 @@ async def test_rights_that_are_granted_later_need_no_reload(cluster: Any, browse
     await browser.sees("Select a namespace in which you may list pods", "#notice")
     cluster.ctl("create", "clusterrolebinding", "ann", "--clusterrole=cluster-admin", "--user=ann")
     await until_async(partial(browser.run, "notice.hidden && namespace.length > 2"), "the lists")
+
+
+async def test_a_tab_reconnects_after_down_and_up(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("container", "run", "--name=finished", "python:host", "sh", "-c", ":")
+    cluster.ctl("container", "run", "-dt", "--name=server", "python:host", *SERVER)
+    await browser.run("window.isSameTab = true; document.getElementById('allow-changes').click()")
+    await show(browser, "docker//server/log", "up", ".log")
+    cluster.ctl("down")
+    await browser.sees("Connection lost", "#connection")
+    cluster.up()
+    await browser.sees("Live", "#connection")
+    assert await browser.run("isSameTab && notice.hidden")
+
+    await show(browser, "docker//server", "Exited (0)", "#details .summary[data-health=stopped]")
+    await show(browser, "docker//finished", "Exited (0)", "#details .summary[data-health=completed]")
+    await show(browser, "docker//server/log", "up", ".log")
+    cluster.ctl("container", "start", "server")
+    await until_async(partial(browser.run, "details.innerText.match(/ up$/gm).length === 2"), "the second run's log")
+    await show(browser, "resources/configmaps", "ConfigMap", "#resources")
+    cluster.ctl("create", "configmap", "afterwards")
+    await browser.sees("afterwards", "#resources")
+    await show(browser, "configmaps/default/afterwards", "Actions")
+    await browser.choose("Delete")
+    await browser.sees("Done: ctl delete configmap/afterwards", "#toast")
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.browser import PROGRAM, Browser
+from support.browser import IS_FIREFOX, PROGRAM, Browser
 from support.rootless_host import Computer
 from support.waiting import until, until_async
 
@@ -272,6 +272,33 @@ async def test_a_hidden_tab_gets_every_line_of_a_project(cluster: Any, browser: 
         assert re.findall(rf"\| {name} (\d+)", log) == [str(number) for number in range(int(last) + 1)]
     assert "missing" not in log
     cluster.ctl("delete", "configmap", target)
+
+
+@pytest.mark.skipif(IS_FIREFOX, reason="only Chromium can be taken offline")
+async def test_a_run_that_came_and_went_while_offline_is_marked(cluster: Any, browser: Browser) -> None:
+    def replace(name: str, previous: str = "") -> None:
+        create_pod(cluster, name, container("main", COUNTER, name))
+        publish_project(cluster, "offline", {"pods": [f"default/{name}"]})
+        cluster.ctl("wait", "--for=condition=Ready", f"pod/{name}")
+        if previous:
+            cluster.ctl("delete", "pod", previous)
+
+    async def set_offline(is_offline: bool) -> None:
+        limits = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
+        await browser.call("Network.emulateNetworkConditions", offline=is_offline, **limits)
+
+    replace("first")
+    await browser.run("location.hash = '#/dev/default/offline/log'")
+    await browser.sees("first 0", ".log")
+    await browser.call("Network.enable")
+    await set_offline(True)
+    replace("second", "first")
+    replace("third", "second")
+    await set_offline(False)
+    await browser.sees("third 0", ".log")
+    log = await browser.run("document.querySelector('.log').innerText")
+    assert re.search(r"(?s)first 0.*missing.*pod third", log), log
+    cluster.ctl("delete", "configmap/offline", "pod/third")
 
 
 LOG_TEXTS = "[...document.querySelectorAll('.log div')].map(row => row.lastChild.data)"

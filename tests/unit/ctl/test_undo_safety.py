@@ -12,7 +12,6 @@ from knarr.control.commands.undo import reason_to_keep
 from knarr.ctl.dev.project.custom_kinds import _in_usual_versions
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import SUPPLIED
-from knarr.ctl.projects.watch import images
 from knarr.ctl.verbs.insight import undo
 from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret
@@ -109,7 +108,7 @@ async def test_after_a_save_that_wrote_no_object_nothing_older_is_reverted():
 
 
 async def test_nothing_is_reverted_if_an_earlier_build_is_gone(monkeypatch):
-    monkeypatch.setattr(images, "Images", lambda _: SimpleNamespace(find=lambda name: None))
+    monkeypatch.setattr(undo, "Images", lambda _: SimpleNamespace(find=lambda name: None))
     cluster = RecordingCluster()
     await create(cluster, "dev", new("ConfigMap", "web", data={"image": "web:dev-0123abcd-0123456789ab"}))
     cluster.set_trace_id("save")
@@ -183,15 +182,45 @@ async def test_the_owner_of_a_bound_claim_is_kept_unless_the_volume_is_ephemeral
     assert cluster.names() & {"db", "web"} == (set() if through == "Pod" else {"db"})
 
 
-def test_a_stateful_set_is_not_scaled_down_if_that_deletes_claims(capsys):
+async def test_a_stateful_set_is_not_scaled_down_if_that_deletes_claims(capsys):
     spec = {"volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}
     one, two = (new("StatefulSet", "db", "apps/v1", spec={**spec, "replicas": count}) for count in (1, 2))
     assert reason_to_keep(to_json(two), to_json(one)) and not reason_to_keep(to_json(one), to_json(two))
-    undo.UndoPlan("db", one, two, frozenset()).warn_about_data()
-    assert "does not restore the data" in capsys.readouterr().out
+    cluster = RecordingCluster()
+    await create(cluster, "apply", two)
+    cluster.set_trace_id("scale")
+    await cluster.patch(type(two), "db", {"spec": {"replicas": 1}}, "shop")
+    await revert(cluster)
+    assert "This did not come back: the claims of the removed pods." in capsys.readouterr().out
 
 
-def test_an_undo_warns_before_it_deletes_an_ephemeral_volume(capsys):
-    pod = new("Pod", "a", spec={"volumes": [{"name": "a", "ephemeral": {"volumeClaimTemplate": {}}}]})
-    undo.UndoPlan("a", pod, None, frozenset()).warn_about_data()
-    assert "ephemeral volumes" in capsys.readouterr().out
+@pytest.mark.parametrize("source", [{"ephemeral": {"volumeClaimTemplate": {}}}, {"emptyDir": {}}])
+async def test_an_undo_names_what_it_deletes_before_it_asks(capsys, monkeypatch, source):
+    cluster = RecordingCluster()
+    [pod] = await create(cluster, "run", new("Pod", "a", spec={"volumes": [{"name": "scratch", **source}]}))
+    cluster.add(new("Secret", "key", metadata={"ownerReferences": [{"uid": pod.metadata.uid}]}))
+    shown = []
+    monkeypatch.setattr(undo, "_confirm", lambda: not shown.append(capsys.readouterr().out))
+    await revert(cluster, yes=False)
+    assert "delete Secret key, the logs and files of its containers, the data in volume scratch." in shown[0]
+
+
+async def test_a_dependent_that_appears_during_the_confirmation_prevents_the_undo(monkeypatch):
+    cluster = RecordingCluster()
+    [owner] = await create(cluster, "create", new("ConfigMap", "owner"))
+    late = new("Secret", "late", metadata={"ownerReferences": [{"uid": owner.metadata.uid}]})
+    monkeypatch.setattr(undo, "_confirm", lambda: cluster.add(late))
+    with pytest.raises(CtlError, match="has changed meanwhile"):
+        await revert(cluster, yes=False)
+    assert "owner" in cluster.names()
+
+
+async def test_an_object_whose_owner_is_gone_is_recreated_without_it(capsys):
+    cluster = RecordingCluster()
+    owners = [{"kind": "Secret", "name": "boss", "uid": "gone"}]
+    await create(cluster, "create", new("ConfigMap", "child", metadata={"ownerReferences": owners}))
+    cluster.set_trace_id("delete")
+    await cluster.delete(ConfigMap, "child", "shop")
+    await revert(cluster)
+    assert not (await cluster.get(ConfigMap, "child", "shop")).metadata.ownerReferences
+    assert "did not come back: its reference to the owner Secret boss." in capsys.readouterr().out

@@ -4,8 +4,9 @@
 
 import { shellWord, withFlags } from "./commands.js";
 import { byId, el } from "./dom.js";
-import { commandNameOf, discovered, pathOf, resourceOf } from "./kinds.js";
+import { commandNameOf, pathOf, resourceOf } from "./kinds.js";
 import { clusterFlags, getJson, request } from "./session.js";
+import { takeSurvey } from "./survey.js";
 import { moment } from "./timetravel.js";
 
 const REBUILD_TIMEOUT_MS = 8000;
@@ -15,11 +16,12 @@ const DOUBLE_CLICK_MS = 500;
 const POLL_MS = 500;
 const TERMINATION_MS = 120_000;
 const REVERTED = "Reverted:";
+const SLOW_MS = 300;
+const CHECKS = 4;
 const ATTEMPTS = 6;
 const RETRY_MS = 150;
 const HISTORY_LIMITS = [2, 20, 200]; // a request has no room for many versions of a large object
 const [MERGE_PATCH, JSON_PATCH] = ["application/merge-patch+json", "application/json-patch+json"];
-const METADATA = { Accept: "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json" };
 
 let revertButton = null; // for the last change, until it is reverted
 const running = new Set(); // the actions that are in progress, or have just succeeded
@@ -51,7 +53,7 @@ export function actions({ plural, namespace, name, object }) {
     RESTARTING.includes(plural) && ["Restart", `ctl rollout restart ${what}`, () => restart(target)],
     SCALING.includes(plural) && scaleTo(replicas + 1),
     SCALING.includes(plural) && replicas > 0 && scaleTo(replicas - 1),
-    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(target, { kind: resourceOf(plural), namespace, name })],
+    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(target, { kind: resourceOf(plural), namespace, name }, object)],
     ["Delete", `ctl delete ${what}`, () => remove(target)],
   ];
   return actionList(rows.filter(Boolean));
@@ -92,21 +94,22 @@ function actionButton(label, text, work, done = "Done:") {
 
 /** Run an action, unless the action with this `key` is already running. `work` returns one of these:
  *
- *   {revert}             the change was made, and this function reverts it
- *   {remark}             the change was made, and cannot be reverted; the remark is optional
+ *   {revert, missing}    the change was made. `revert` is the work that reverts it, if there is any. If the change
+ *                        itself has reverted another one, `missing` lists what did not come back.
  *   {question, proceed}  nothing has changed yet, and `proceed` is the work to do if the user confirms
  */
 async function run(key, text, work, done) {
   if (running.has(key)) return;
   running.add(key);
+  const progress = setTimeout(() => report("In progress …", text), SLOW_MS);
   try {
-    const { revert, remark = "", question, proceed } = (await retryConflicts(work)) ?? {};
+    const { revert, missing, question, proceed } = (await retryConflicts(work).finally(() => clearTimeout(progress))) ?? {};
     if (question) {
       ask(question, text, proceed, done);
     } else {
       if (revert || done === REVERTED) revertButton = null;
       const button = revert && actionButton("Revert", text, revert, REVERTED);
-      report(`${done} ${remark}`, text, button);
+      report(missing ? `Only partly reverted. This did not come back: ${missing}.` : done, text, button);
       if (revert) revertButton = actionButton(`Revert “${text}”`, text, revert, REVERTED);
     }
     setTimeout(() => running.delete(key), question ? 0 : DOUBLE_CLICK_MS);
@@ -155,6 +158,9 @@ async function parse(response) {
 
 const read = async (path) => parse(await request(path));
 
+/** The current state of an object, or null if it is gone. */
+const find = ({ path }) => read(path).catch((err) => (err.code === 404 ? null : Promise.reject(err)));
+
 /** Send a write request with a trace ID, so that `ctl undo` can revert it. */
 export async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
@@ -182,79 +188,92 @@ function replace({ path }, current, desired) {
 /** Do the work of an action now or, if the server has a `question`, once the user has confirmed it. */
 export const confirmed = (question, proceed) => (question ? { question, proceed } : proceed());
 
+/** Check the result after the change from `before` to `after` (null for a deletion) was reverted. The survey `earlier`
+ * is from before that change. Returns {missing}. */
+async function check(target, before, after, earlier) {
+  const compare = async () => plan("check", target, { before, after, earlier, survey: await takeSurvey(before), restored: await find(target) });
+  const unchecked = (err) => ({ missing: `an unknown part, because the check has failed (${err.message})` }); // the write has succeeded
+  for (let attempt = 1; ; attempt += 1) {
+    await sleep(POLL_MS); // the controllers recreate dependents, and the garbage collector may strike
+    const { missing, isFinal } = await compare().catch(unchecked);
+    if (isFinal || attempt === CHECKS) return { missing };
+  }
+}
+
 /** The result of a change from `before` to `after`. `store(current, desired)` writes the reverted object. */
-function revertible(target, before, after, store = (current, desired) => replace(target, current, desired)) {
+function revertible(target, before, after, earlier, store = (current, desired) => replace(target, current, desired)) {
   const revert = async () => {
     const object = await read(target.path);
-    const { desired, question } = await plan("revert", target, { before, after, object });
-    return confirmed(question, async () => void (await store(object, desired)));
+    const { desired, question } = await plan("revert", target, { before, after, object, survey: await takeSurvey(object) });
+    return confirmed(question, async () => {
+      await store(object, desired);
+      return check(target, before, after, earlier);
+    });
   };
   return { revert };
 }
 
 async function restart(target) {
-  const { patch, question } = await plan("restart", target, { object: await read(target.path) });
+  const object = await read(target.path);
+  const survey = await takeSurvey(object);
+  const { patch, question } = await plan("restart", target, { object, survey });
   return confirmed(question, async () => {
-    const object = await read(target.path);
-    const metadata = { resourceVersion: object.metadata.resourceVersion };
-    const after = await write("PATCH", target.path, { ...patch, metadata }, MERGE_PATCH);
-    return question ? {} : revertible(target, object, after);
+    const before = await read(target.path);
+    const metadata = { resourceVersion: before.metadata.resourceVersion };
+    return revertible(target, before, await write("PATCH", target.path, { ...patch, metadata }, MERGE_PATCH), survey);
   });
 }
 
 /** Scale through the subresource, as `ctl scale` does, because a user may have permission to write only that. */
 async function scale(target, replicas) {
   const object = await read(target.path);
-  const { question } = await plan("scale", target, { object, replicas });
+  const survey = await takeSurvey(object);
+  const { question } = await plan("scale", target, { object, replicas, survey });
   const setReplicas = (metadata, count) => write("PATCH", `${target.path}/scale`, { metadata, spec: { replicas: count } }, MERGE_PATCH);
   const store = ({ metadata: { resourceVersion } }, { spec }) => setReplicas({ resourceVersion }, spec.replicas);
   return confirmed(question, async () => {
     await setReplicas({}, replicas);
-    return question ? {} : revertible(target, object, { ...object, spec: { ...object.spec, replicas } }, store);
+    return revertible(target, object, { ...object, spec: { ...object.spec, replicas } }, survey, store);
   });
 }
 
 /** Revert the last change by a user. The search for it starts with the newest few versions. */
-async function undo(target, named, [limit, ...larger] = HISTORY_LIMITS) {
+async function undo(target, named, object, [limit, ...larger] = HISTORY_LIMITS) {
+  const survey = await takeSurvey(object);
   const { versions } = await read(`/knarr/v1/history?${new URLSearchParams({ ...named, withObjects: true, limit })}`);
-  const planned = await plan("undo", target, { versions }).catch((err) => (versions.length === limit && larger.length ? null : Promise.reject(err)));
-  if (!planned) return undo(target, named, larger);
-  const { current, desired, question } = planned;
-  const proceed = async () => (desired ? revertible(target, current, await replace(target, current, desired)) : remove(target, current.metadata.uid));
-  return confirmed(question, proceed);
+  const planned = await plan("undo", target, { versions, survey }).catch((err) => (versions.length === limit && larger.length ? null : Promise.reject(err)));
+  if (!planned) return undo(target, named, object, larger);
+  const { current, desired, firstVersion, question } = planned;
+  return confirmed(question, async () => {
+    if (!desired) return remove(target, current.metadata.uid);
+    const earlier = await takeSurvey(object, firstVersion - 1);
+    const after = await replace(target, current, desired);
+    return { ...revertible(target, current, after, survey), ...(await check(target, desired, current, earlier)) };
+  });
 }
 
-/** Delete the object. If `uid` is given, a newer object with the same name is left alone. */
-async function remove(target, uid) {
+/** Delete the object. If `uid` is given, a newer object with the same name is left alone. The plan is made again after the
+ * user has confirmed the question `accepted`, because the object may have gained dependents meanwhile. */
+async function remove(target, uid, accepted) {
   const object = await read(target.path);
-  const { recreated, remark, question } = await plan("delete", target, { object, dependents: await dependentsOf(object) });
-  const send = (more) => write("DELETE", target.path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions: { uid: uid ?? object.metadata.uid, ...more } });
-  if (question) return { question, proceed: async () => void (await send()) };
-  await send(recreated && { resourceVersion: object.metadata.resourceVersion });
-  return { remark, revert: recreated && (() => recreate(target, object.metadata.uid, recreated)) };
+  const survey = await takeSurvey(object);
+  const { isRevertible, question } = await plan("delete", target, { object, survey });
+  uid ??= object.metadata.uid;
+  if (question && question !== accepted) return { question, proceed: () => remove(target, uid, question) };
+  const preconditions = { uid, ...(isRevertible && { resourceVersion: object.metadata.resourceVersion }) };
+  await write("DELETE", target.path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions });
+  return isRevertible ? { revert: () => recreate(target, object, survey) } : {};
 }
 
-/** The objects that an object owns, as [{kind, name}]. It is null if the user may not list claims or Secrets, which hold data. */
-async function dependentsOf({ metadata: { namespace, uid } }) {
-  const kinds = [...discovered].filter(([, { namespaced, kind, group }]) => (namespaced || !namespace) && kind !== "Event" && !group.endsWith("metrics.k8s.io"));
-  const list = async ([name, { kind, namespaced }]) => {
-    const { items } = await getJson(pathOf(name, namespaced && namespace), { headers: METADATA }).catch((err) => {
-      if ([403, 404, 405].includes(err.code) && !["secrets", "persistentvolumeclaims"].includes(name)) return { items: [] };
-      throw err;
-    });
-    return items.filter(({ metadata }) => metadata.ownerReferences?.some((owner) => owner.uid === uid)).map(({ metadata }) => ({ kind, name: metadata.name }));
-  };
-  return kinds.length ? Promise.all(kinds.map(list)).then((lists) => lists.flat(), () => null) : null;
-}
-
-/** Create a deleted object again. Its name is taken until the object with the old `uid` has terminated. */
-async function recreate({ title, list, path }, uid, recreated) {
-  const exists = () => read(path).then(({ metadata }) => metadata.uid === uid, (err) => (err.code === 404 ? false : Promise.reject(err)));
+/** Create a deleted object again. Its name is taken until the old object has terminated. */
+async function recreate(target, object, earlier) {
   const deadline = Date.now() + TERMINATION_MS;
-  if (await exists()) report("Waiting for the old object to terminate:", title);
-  while (await exists()) {
-    if (Date.now() > deadline) throw new Error(`${title} is still terminating.`);
+  while ((await find(target))?.metadata.uid === object.metadata.uid) {
+    if (Date.now() > deadline) throw new Error(`${target.title} is still terminating.`);
     await sleep(POLL_MS);
+    report("Waiting for the old object to terminate:", target.title);
   }
-  await write("POST", list, recreated);
+  const { desired } = await plan("recreate", target, { object, survey: await takeSurvey(object) });
+  await write("POST", target.list, desired);
+  return check(target, object, null, earlier);
 }

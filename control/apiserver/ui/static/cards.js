@@ -74,12 +74,13 @@ function quotedLog(pod, why) {
 }
 
 function containerCard(container) {
-  const { name, project, service, verdict, errorLine } = container;
+  const { name, project, service, verdict, errorLine, checkLine } = container;
   return card({
     health: verdict.health,
     title: name,
     place: project && `Compose project ${project}`,
     summary: `The container ${service ? `of service ${service} ` : ""}is ${verdict.health}: ${verdict.message}.`,
+    detail: checkLine,
     logLine: errorLine,
     link: (tab) => linkToContainer(container, tab),
   });

@@ -6,7 +6,7 @@ import { ContainerOverview, followContainerLog } from "./containers.js";
 import { ProjectPanel } from "./devpanel.js";
 import { el, setText } from "./dom.js";
 import { WORKLOADS, isKnown, pathOf, singularOf } from "./kinds.js";
-import { PROJECT, currentRoute, linkTo } from "./links.js";
+import { PROJECT, currentRoute, linkTo, linkToContainer } from "./links.js";
 import { LiveList, PastList, atVersion } from "./live.js";
 import { Log } from "./log.js";
 import { selectedBy } from "./model.js";
@@ -164,13 +164,16 @@ export class Details {
   }
 
   #updateContainer() {
-    if (this.#part) return this.#part.update?.(); // a log continues with the next container of that name
-    const { name } = this.#target;
+    const { name, part } = this.#target;
     const find = () => this.host.containers?.find((container) => container.name === name);
     const container = find();
+    const renamed = !container && this.host.containers?.find(({ id }) => id === this.#last?.id);
+    if (renamed) return location.replace(linkToContainer(renamed, part));
+    this.#last = container ?? this.#last;
+    if (this.#part) return this.#part.update?.(); // a log continues with the next container of that name
     if (!container) this.#remark(this.host.containers ? "No container with this name exists." : this.host.error || (hasEngineAccess() ? "Loading …" : "This session has no access to the Docker engine."));
-    else if (this.#target.part === "log") this.#part = followContainerLog(this.body, find);
-    else if (this.#target.part === "terminal") this.#part = new Terminal(this.body, () => `/ui/host/containers/${find()?.id}/exec`);
+    else if (part === "log") this.#part = followContainerLog(this.body, find);
+    else if (part === "terminal") this.#part = new Terminal(this.body, () => `/ui/host/containers/${find()?.id}/exec`);
     else this.#part = new ContainerOverview(this.body, find, this.host);
   }
 

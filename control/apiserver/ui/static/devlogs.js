@@ -22,14 +22,18 @@ const logs = new Map(); // by project and service
 class ServiceLog extends LogBuffer {
   #pods = new Set(); // the uids of its pods, including those of earlier builds that are still stopping
   #containers = new Map(); // the names of its containers by ID, likewise
+  #listedPods = new Map(); // for each pod that `ctl dev` lists, whether it has been read
+  #podNames = [];
+  #gaps = null;
   #sources = [];
   #state = "";
   #readAt = -Infinity;
   #reading = null;
   #startingReads = 0;
 
-  /** Find the sources of a service among all `pods`. */
-  follow(service, pods) {
+  /** Find the sources of a service among all `pods`. `gaps` changes whenever the browser has missed changes. */
+  follow(service, pods, gaps) {
+    const known = new Set(this.#sources.map(({ key }) => key));
     const isListed = (metadata) => service.pods.some(({ namespace, name }) => metadata.name === name && metadata.namespace === namespace);
     // A pod that crashes at its start may lose the log of its first run before `ctl dev` has listed it.
     const isNew = (pod) => pod.status.phase === "Pending" && pod.metadata.namespace === service.workload?.namespace && appOf(pod) === service.workload.name;
@@ -37,9 +41,21 @@ class ServiceLog extends LogBuffer {
     this.#pods = new Set(own.map(({ metadata }) => metadata.uid));
     for (const { id, name } of hasEngineAccess() ? service.containers.slice(0, MAX_REPLICAS) : []) this.#containers.set(id, name);
     this.#sources = [...own.flatMap((pod) => podSources(service, pod)), ...[...this.#containers].map(([id, name]) => this.#containerSource(service, id, name))];
+    this.#podNames = own.map(({ metadata }) => metadata.name);
+    this.#markUnreadPods(service);
+    const isReplacedUnseen = gaps !== (this.#gaps ?? gaps) && this.#sources.some(({ key }) => !known.has(key));
+    if (isReplacedUnseen) this.mark(service.name, "the connection was lost, so runs may be missing here");
+    this.#gaps = gaps;
     const state = JSON.stringify([service.state, service.builtAt, service.containers, own.map(({ metadata }) => metadata.resourceVersion)]);
     if (state !== this.#state) this.#readAt = -Infinity;
     this.#state = state;
+  }
+
+  /** Mark the pods that came and went before they could be read, as they do while the connection stalls. */
+  #markUnreadPods(service) {
+    const listed = new Map(service.pods.map(({ name }) => [name, this.#listedPods.get(name)]));
+    for (const [name, wasRead] of this.#listedPods) if (!wasRead && !listed.has(name) && !this.#podNames.includes(name)) this.mark(service.name, `the log of pod ${name} is missing`);
+    this.#listedPods = listed;
   }
 
   #containerSource(service, id, name) {
@@ -56,6 +72,7 @@ class ServiceLog extends LogBuffer {
   refresh(maxAgeMs = SHOWN_MS) {
     if (!this.#reading && performance.now() - this.#readAt >= maxAgeMs) {
       this.#readAt = performance.now();
+      for (const name of this.#podNames) if (this.#listedPods.has(name)) this.#listedPods.set(name, true);
       this.#reading = this.read(this.#sources).finally(() => {
         this.#reading = null;
         this.refresh(Infinity); // the sources may have changed meanwhile
@@ -97,11 +114,11 @@ export function logOf(project, service) {
 }
 
 /** Keep the logs of all services up to date. */
-export function collectLogs(projects, pods) {
+export function collectLogs(projects, pods, gaps) {
   const services = projects.flatMap((project) => project.services.map((service) => [project, service]));
   for (const [project, service] of services.slice(0, MAX_SERVICES)) {
     const log = logOf(project, service);
-    log.follow(service, pods);
+    log.follow(service, pods, gaps);
     log.refresh(BACKGROUND_MS);
   }
 }

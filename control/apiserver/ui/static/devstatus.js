@@ -2,7 +2,9 @@
 
 export const STATUS_LABEL = "knarr.dev/dev-status";
 
-const HEALTH = new Map(Object.entries({ building: "starting", starting: "starting", ready: "ready", local: "ready", completed: "completed", failed: "failing" }));
+const HEALTH = new Map(Object.entries({ building: "starting", starting: "starting", ready: "ready", local: "ready", completed: "completed", stopped: "stopped", failed: "failing" }));
+/** The state of a service for each health of its containers, the worst first. */
+const OBSERVED = new Map(Object.entries({ failing: "failed", stopped: "stopped", terminating: "stopped", starting: "starting", ready: "ready", completed: "completed" }));
 const MAX_ITEMS = 200;
 
 const text = (value) => (typeof value === "string" ? value.replace(/\p{Surrogate}/gu, "?") : ""); // a URL cannot have half a character
@@ -61,25 +63,36 @@ function readService(service) {
   };
 }
 
-/** Correct the services that are reported as ready although nothing of them runs, as happens after `ctl dev` was killed.
- * `pods` and `containers` are all that exist, or null if they are unknown. */
+/** Whether a container is the one that `ctl dev` has listed, even if it was renamed or recreated since. */
+const isSame = (container, { id, name }) => container.id === id || container.name === name;
+
+/** Correct the states of services by their containers and pods, because nothing updates the status after `ctl dev` was
+ * killed. `pods` and `containers` are all that the project may have, or null if they are unknown. */
 export function withObservedStates(project, pods, containers) {
   const isReady = ({ status }) => status.conditions?.some(({ type, status }) => type === "Ready" && status === "True");
   const hasPod = ({ namespace, name }) => pods.some((pod) => pod.metadata.name === name && pod.metadata.namespace === namespace && isReady(pod));
-  const hasContainer = ({ name }) => containers.some((container) => container.name === name && container.state === "running");
   const observed = (service) => {
-    if (service.state !== "ready") return service;
-    if (containers && service.containers.length && !service.containers.some(hasContainer)) return { ...service, state: "stopped", health: "stopped" };
+    if (containers && service.containers.length) return withContainerState(service, containers.filter((container) => service.containers.some((listed) => isSame(container, listed))));
     // The workload may have new pods, which only a running `ctl dev` would list.
-    return pods && service.pods.length && !service.pods.some(hasPod) ? { ...service, state: "unknown", health: "unknown" } : service;
+    return service.state === "ready" && pods && service.pods.length && !service.pods.some(hasPod) ? { ...service, state: "unknown", health: "unknown" } : service;
   };
   return { ...project, services: project.services.map(observed) };
 }
 
+/** Give a service the state of its worst container, unless `ctl dev` knows more, such as that a build has failed or a port is closed. */
+function withContainerState(service, containers) {
+  const [worst] = [...OBSERVED.keys()].flatMap((health) => containers.filter(({ verdict }) => verdict.health === health));
+  const state = worst ? OBSERVED.get(worst.verdict.health) : service.state === "completed" ? "completed" : "stopped";
+  const isCorrected = ["ready", "completed", "stopped"].includes(service.state) || (service.state === "starting" && !service.error && state === "failed");
+  if (!isCorrected) return service;
+  const error = state === "failed" ? [`Container ${worst.name} is failing`, worst.verdict.message, worst.checkLine || worst.errorLine].filter(Boolean).join(": ") : service.error;
+  return { ...service, state, health: HEALTH.get(state), error };
+}
+
 /** The containers that belong to no service of these projects. */
 export function withoutReported(containers, projects) {
-  const reported = new Set(projects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
-  return containers.filter(({ name }) => !reported.has(name));
+  const reported = projects.flatMap(({ services }) => services).flatMap((service) => service.containers);
+  return containers.filter((container) => !reported.some((listed) => isSame(container, listed)));
 }
 
 /** Return the projects' part of the headline, as [{text, health, project, service}]. */

@@ -3,6 +3,10 @@
 // In the UI's URLs a kind is named by its plural, followed by its API group ("crontabs.stable.example.com") unless it
 // is in the core group or in `VERSIONS`.
 
+import { getJson } from "./session.js";
+
+const DISCOVERY = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
+
 export const GATEWAY_API = "gateway.networking.k8s.io";
 
 /** The API version of the kinds that the UI knows without discovery. */
@@ -27,14 +31,16 @@ export const VERSIONS = {
 /** The kinds that select pods and report their replicas. */
 export const WORKLOADS = ["replicationcontrollers", "deployments", "replicasets", "statefulsets", "daemonsets", "jobs"];
 
-/** The kinds that can be listed, by their names in URLs: {group, apiVersion, plural, kind, namespaced}. */
+/** The kinds that can be listed, by their names in URLs: {group, apiVersion, plural, kind, namespaced, isDeletable}. */
 export const discovered = new Map();
 
 const groupOf = (apiVersion) => apiVersion.replace(/\/?[^/]*$/, "");
 const isBuiltIn = (plural, group) => Object.hasOwn(VERSIONS, plural) && groupOf(VERSIONS[plural]) === group;
 
-/** Replace the discovered kinds by those of the items of APIGroupDiscoveryLists, which list preferred versions first. */
-export function setDiscovered(groups) {
+/** Replace the discovered kinds by those that the cluster has now. It lists the preferred version of a group first. */
+export async function discoverKinds() {
+  const documents = await Promise.all(["/api", "/apis"].map((path) => getJson(path, { headers: DISCOVERY })));
+  const groups = documents.flatMap(({ items }) => items);
   discovered.clear();
   for (const { metadata, versions = [] } of groups) {
     const group = metadata?.name ?? "";
@@ -43,7 +49,7 @@ export function setDiscovered(groups) {
         const name = !group || isBuiltIn(plural, group) ? plural : `${plural}.${group}`;
         if (discovered.has(name) || !verbs?.includes("list")) continue;
         const apiVersion = group ? `${group}/${version}` : version;
-        discovered.set(name, { group, apiVersion, plural, kind: responseKind?.kind ?? plural, namespaced: scope === "Namespaced" });
+        discovered.set(name, { group, apiVersion, plural, kind: responseKind?.kind ?? plural, namespaced: scope === "Namespaced", isDeletable: verbs.includes("delete") });
       }
     }
   }

@@ -13,6 +13,10 @@ export class LiveList {
   state = "loading";
   why = "";
   objects = new Map();
+  /** How often the list has missed changes, because it had to be loaded again. */
+  gaps = 0;
+  /** Whether `changed()` is called at once for every change. */
+  isEager = false;
   #failures = 0;
   #unopened = 0;
   #socket = null;
@@ -48,6 +52,7 @@ export class LiveList {
       const [items, version] = await this.#pages();
       if (this.state === "closed") return;
       this.#failures = 0;
+      if (["live", "lost"].includes(this.state)) this.gaps += 1;
       this.objects = new Map(items.map((item) => [item.metadata.uid, item]));
       const watches = hasSockets() && this.#unopened < 2; // otherwise something on the network path blocks them
       this.#setState(watches ? "live" : "polling");
@@ -119,7 +124,7 @@ export class LiveList {
 
   #setState(state) {
     this.state = state;
-    if (document.hidden) return this.changed(this); // a hidden tab gets no frames
+    if (this.isEager || document.hidden) return this.changed(this); // a hidden tab gets no frames
     this.#frameRequest ||= requestAnimationFrame(() => {
       this.#frameRequest = 0;
       this.changed(this);

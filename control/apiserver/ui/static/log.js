@@ -10,6 +10,7 @@ const PODS = 20;
 const POLL_MS = 1000;
 const MAX_STREAMS = 150; // a browser opens about 200 WebSockets at most, so further logs are polled
 const COLORS = 4;
+const RECENT_MS = 600_000; // a container without a readiness probe is ready between its crashes
 
 let streamCount = 0;
 
@@ -66,6 +67,13 @@ export function runsOf(pod, container) {
 }
 
 export const statusesOf = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? []), ...(status.ephemeralContainerStatuses ?? [])];
+
+/** The name of the pod's container that has crashed or, if none has, that runs without being ready. */
+export function failingContainer({ status }) {
+  const statuses = [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
+  const hasCrashed = ({ ready, state, lastState }) => (state?.terminated ? state.terminated.exitCode : lastState?.terminated && (!ready || Date.now() - Date.parse(lastState.terminated.finishedAt) < RECENT_MS));
+  return (statuses.find(hasCrashed) ?? statuses.find(({ ready, state }) => state?.running && !ready))?.name;
+}
 
 /** The source for a `LogBuffer` of a Docker container. */
 export function containerSource(id) {
@@ -172,7 +180,8 @@ export class Log {
   constructor(root, podsOf, { container, previous }) {
     this.podsOf = podsOf;
     const pods = podsOf();
-    this.container = containerSelector(pods[0], () => this.#start(), container);
+    const troubled = pods.find(failingContainer);
+    this.container = containerSelector(troubled ?? pods[0], () => this.#start(), container || (troubled && failingContainer(troubled)));
     this.previous = el("input", { type: "checkbox", id: "previous", checked: previous, onchange: () => this.#start() });
     const restarted = (pod) => statusesOf(pod).some((container) => container.restartCount);
     const choice = !moment() && pods.some(restarted) && el("label", {}, this.previous, " previous container");

@@ -56,9 +56,10 @@ class ContainerLog {
   highest = -1;
   #dividers = new Map(); // a divider stays the same object, so that its row is not drawn again
 
-  /** `lowest` is the number of the first run that is expected. A listed source can lower it. */
-  constructor(lowest) {
-    this.lowest = lowest;
+  /** `lowest` is the number of the first run that is expected. A listed source can lower it. `follows` is the time of
+   * the last line that was known before this container, if there was one. */
+  constructor(lowest, follows) {
+    Object.assign(this, { lowest, follows });
   }
 
   list(sources) {
@@ -102,7 +103,7 @@ class ContainerLog {
       if (!isComplete && number < readable) add(last, MISSING, AFTER);
       next = number + 1;
     }
-    if (lacksRuns(this.highest + 1)) add(this.runs.at(-1)?.last ?? this.listedAt, this.runs.length ? "the log of a run is missing" : MISSING, AFTER);
+    if (lacksRuns(this.highest + 1)) add(this.runs.at(-1)?.last ?? this.follows ?? this.listedAt, this.runs.length ? "the log of a run is missing" : MISSING, AFTER);
     return [...this.#dividers.values()];
   }
 }
@@ -110,7 +111,7 @@ class ContainerLog {
 export class LogBuffer {
   /** The errors of the last read. */
   errors = [];
-  #kept = []; // the lines without dividers, which are sorted only when they are needed
+  #kept = []; // the lines and marks without the dividers of runs, which are sorted only when they are needed
   #logs = new Map(); // by key
   #start = ""; // the first read gets only the end of each log, but a run that starts later is read from its beginning
   #closing = new AbortController();
@@ -125,11 +126,17 @@ export class LogBuffer {
   /** Add the new lines of `sources`, and follow them. Calls must not overlap. */
   async read(sources) {
     const errors = [];
-    for (const { key } of sources) if (!this.#logs.has(key)) this.#logs.set(key, new ContainerLog(this.#start ? 0 : Infinity));
+    for (const { key } of sources) if (!this.#logs.has(key)) this.#logs.set(key, new ContainerLog(this.#start ? 0 : Infinity, this.#kept.at(-1)?.stamp));
     for (const [key, log] of this.#logs) log.list(sources.filter((source) => source.key === key));
     await Promise.all(sources.map((source) => this.#readRun(this.#logs.get(source.key), source).catch((err) => errors.push(err))));
     this.errors = errors;
     if (sources.length) this.#start = BEGINNING;
+  }
+
+  /** Add a divider after the lines that are known now. */
+  mark(label, text) {
+    const stamp = this.lines.at(-1)?.stamp ?? new Date().toISOString();
+    this.#kept.push({ stamp, text, label, rank: AFTER, isDivider: true });
   }
 
   close() {

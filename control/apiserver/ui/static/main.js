@@ -11,14 +11,14 @@ import { byId, el, reconcile, setText } from "./dom.js";
 import { Filter, linkToFilter } from "./filter.js";
 import { headline } from "./headline.js";
 import { Host } from "./host.js";
-import { VERSIONS, discovered, setDiscovered } from "./kinds.js";
+import { VERSIONS, discoverKinds, discovered } from "./kinds.js";
 import { linkTo, linkToProject } from "./links.js";
 import { LiveList } from "./live.js";
 import { buildModel } from "./model.js";
 import { drawNodes } from "./nodes.js";
 import { ResourceList } from "./resources.js";
 import { drawServices } from "./services.js";
-import { allowChanges, getJson, hasSockets, rememberNamespace, request, session, signIn, signOut } from "./session.js";
+import { allowChanges, hasSockets, rememberNamespace, request, session, signIn, signOut } from "./session.js";
 import { drawSidebar } from "./sidebar.js";
 import { podSubjects, serviceSubject } from "./subjects.js";
 import { TimeTravel } from "./timetravel.js";
@@ -48,7 +48,6 @@ const MANY = 300;
 
 const STORE_MS = 10000;
 const DISCOVERY_MS = 10000;
-const DISCOVERY = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
 
 const lists = {};
 const podVerdicts = new Verdicts();
@@ -79,7 +78,7 @@ async function start() {
   byId("sign-out").addEventListener("click", signOut);
   selectNamespace(signedIn.namespace);
   for (const name of Object.keys(SOURCES)) follow(name, "");
-  usage = new Usage(redraw);
+  usage = new Usage(redraw, scope);
   past = new TimeTravel((name) => lists[name]?.path, redraw);
   filter = new Filter(redraw, () => resources.firstRow());
   host = new Host(redraw);
@@ -103,9 +102,8 @@ async function start() {
 async function discover() {
   if (lists.pods.state === "closed") return;
   try {
-    const documents = await Promise.all(["/api", "/apis"].map((path) => getJson(path, { headers: DISCOVERY })));
+    await discoverKinds();
     if (lists.pods.state === "closed") return;
-    setDiscovered(documents.flatMap(({ items }) => items));
     const before = installed;
     installed = OPTIONAL.filter((plural) => discovered.get(plural)?.apiVersion === VERSIONS[plural]);
     for (const name of installed) if (!before.includes(name)) follow(name, "");
@@ -145,13 +143,13 @@ function follow(name, namespace) {
   lists[name]?.close();
   const changed = (list) => {
     const selected = scope();
-    if (name === "pods" || name === "projects") collectLogs(projects(), lists.pods.items); // drawing is slow in a hidden tab
+    if (name === "pods" || name === "projects") followLogs(projects()); // drawing is slow in a hidden tab
     if (name === "projects" && projects().some(({ isOnEngine }) => isOnEngine)) host.refresh(); // a new container must not appear as stopped
     if (list.state === "refused" && !namespace && selected && !CLUSTER_WIDE.includes(name)) follow(name, selected);
     else redraw();
   };
   lists[name] = new LiveList(`/api${version === "v1" ? "" : "s"}/${version}/${below}${plural}`, changed, query);
-  lists[name].namespace = namespace;
+  Object.assign(lists[name], { namespace, isEager: name === "projects" }); // each status may name a run whose log is needed
 }
 
 /** The namespace that is shown; "" for all. */
@@ -174,9 +172,11 @@ function selectNamespace(namespace) {
 }
 
 function projects() {
-  const pods = lists.pods.state === "live" && !lists.pods.namespace ? lists.pods.items : null;
-  return readProjects(lists.projects.items).map((project) => withObservedStates(project, pods, host.containers));
+  const podsOf = ({ namespace }) => (lists.pods.state === "live" && ["", namespace].includes(lists.pods.namespace) ? lists.pods.items : null);
+  return readProjects(lists.projects.items).map((project) => withObservedStates(project, podsOf(project), host.containers));
 }
+
+const followLogs = (all) => collectLogs(all, lists.pods.items, lists.pods.gaps + lists.projects.gaps);
 
 /** Build the model of the moment that is shown, with the server's verdicts on its pods and services.
  * If the details panel shows an object outside the selected namespace, `ofDetails` is the model of its namespace. */
@@ -220,7 +220,7 @@ async function draw() {
   const all = projects();
   const shown = all.filter((project) => !namespace || project.namespace === namespace);
   const containers = past.objects ? [] : (host.containers ?? []);
-  collectLogs(all, lists.pods.items);
+  followLogs(all);
   drawSummary(containers, shown);
   drawNodes(view, past.objects ? null : usage);
   drawCards(view, containers, filter, redraw);

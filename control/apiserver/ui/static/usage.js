@@ -12,14 +12,16 @@ export class Usage {
   nodes = new Map();
   pods = new Map();
 
-  constructor(changed) {
-    this.changed = changed;
+  /** `namespace()` returns the selected namespace, whose pods are measured if the user may not see all pods. */
+  constructor(changed, namespace) {
+    Object.assign(this, { changed, namespace });
     this.#poll();
     setInterval(() => document.hidden || this.#poll(), EVERY_MS);
   }
 
   async #poll() {
-    const results = await Promise.allSettled([getJson(`${API}nodes`), getJson(`${API}pods`)]);
+    const inNamespace = (err) => (err.code === 403 && this.namespace() ? getJson(`${API}namespaces/${encodeURIComponent(this.namespace())}/pods`) : null);
+    const results = await Promise.allSettled([getJson(`${API}nodes`), getJson(`${API}pods`).catch(inNamespace)]);
     const [nodes, pods] = results.map((result) => result.value?.items ?? []); // a user may see only one of them, or none
     keep(this.nodes, nodes, (node) => node.metadata.name, (node) => [node.usage]);
     const key = ({ metadata }) => `${metadata.namespace}/${metadata.name}`;

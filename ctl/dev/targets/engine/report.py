@@ -49,18 +49,20 @@ FIRST_RUN_S = 1.0
 """How long a container must run to count as ready when no health check or port can be checked."""
 UNCHECKED = " (nothing was checked: it has no healthcheck or port)"
 UNKNOWN_PORTS = " (nothing was checked: it has no healthcheck, and its ports cannot be seen from this host)"
-_WORST_FIRST = (State.FAILED, State.STARTING, State.READY, State.COMPLETED)
+_WORST_FIRST = (State.FAILED, State.STOPPED, State.STARTING, State.READY, State.COMPLETED)
 
 
 def state_of(
     container: Inspected, is_task: bool = False, last_run_s: float = 0, exposed: Collection[int] = ()
 ) -> State:
-    """Return whether a started container is starting, ready, completed or failed.
+    """Return whether a started container is starting, ready, completed, stopped or failed.
 
     ``last_run_s`` is how long the container ran before its last crash. ``exposed`` lists the ports on which it is
     expected to listen if it publishes none.
     """
     judged = container.judge().state
+    if judged is HealthState.STOPPED and container.was_stopped:
+        return State.STOPPED
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
     if judged is HealthState.COMPLETED and (is_task or not container.published):
         return State.COMPLETED
@@ -185,6 +187,9 @@ class Reporter:
             report_failure(service, "Its container was removed. Restart the service, or 'ctl dev'.")
         elif worst is State.FAILED:
             self._explain(service, service.inspected[states.index(worst)])
+        elif worst is State.STOPPED:
+            if service.stop():
+                report_progress(f"service {service.name} was stopped")
         elif worst is State.STARTING:
             service.unsettle()
         else:

@@ -17,6 +17,7 @@ from enum import Enum, auto
 
 from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.insight.docker_subject import Container
+from knarr.control.insight.health.containers import judge_container
 from knarr.control.insight.health.states import State as HealthState
 from knarr.control.insight.interceptions import is_placeholder
 from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY, is_program_healthy
@@ -68,8 +69,8 @@ class EngineService(ServiceStatus):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the service has failed, is waiting for a service that it needs, or is slow to open its port."""
-        return self.state is State.FAILED or self.lacks_service or self.is_lingering
+        """Whether the service has failed, was stopped, waits for another service, or is slow to open its port."""
+        return self.state in (State.FAILED, State.STOPPED) or self.lacks_service or self.is_lingering
 
     @property
     def lacks_health_check(self) -> bool:
@@ -84,7 +85,8 @@ class EngineService(ServiceStatus):
             # It has no replicas, or else its container was removed.
             return self.state is State.COMPLETED
         if condition == COMPLETED:
-            return all(container.judge().state is HealthState.COMPLETED for container in self.inspected)
+            # As for Docker Compose, the exit code 0 is enough, even if the container was stopped.
+            return all(judge_container(item.state).state is HealthState.COMPLETED for item in self.inspected)
         if condition == HEALTHY:
             return all(_is_healthy(container, definition) for container in self.inspected)
         return True

@@ -365,7 +365,7 @@ class Engine(Containers):
             if other.meets(condition, self.project.services[name]):
                 continue
             is_hopeless = condition == HEALTHY and other.lacks_health_check
-            has_ended = other.state in (State.FAILED, State.COMPLETED)
+            has_ended = other.state in (State.FAILED, State.STOPPED, State.COMPLETED)
             if not use["required"] and (is_hopeless or has_ended):
                 warn(f"the optional dependency {name} failed to start")
             elif is_hopeless:

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.apiserver.identity import User
-from knarr.control.apiserver.ui.host import MULTIPLEXED, Host
+from knarr.control.apiserver.ui.host import MULTIPLEXED, Host, summarize_details
 from knarr.control.apiserver.ui.sessions import Sessions
 from knarr.control.client import Client
 
@@ -89,6 +89,31 @@ def test_the_key_is_readable_only_by_those_who_may_open_the_socket(engine_socket
         assert (stat.S_IMODE(key.stat().st_mode), key.stat().st_gid) == (key_mode, group)
         assert not host.accepts("secret", earlier)
         assert host.accepts("secret", earlier := proof_of(key.read_bytes(), "secret"))
+
+
+def test_the_panel_has_every_mount_and_the_events_that_the_engine_has_forgotten() -> None:
+    mounts = [
+        {"Type": "volume", "Name": "data", "Destination": "/data", "RW": True},
+        {"Type": "bind", "Source": "/srv", "Destination": "/srv", "RW": False},
+        {"Type": "tmpfs", "Source": "", "Destination": "/run", "RW": True},
+    ]
+    details = {
+        "Created": "1970-01-01T00:00:01Z",
+        "State": {"Status": "exited", "ExitCode": 0, "OOMKilled": False},
+        "Mounts": mounts,
+        "HostConfig": {"Tmpfs": {"/tmp": "", "/ro": "size=1m,ro"}, "AutoRemove": False, "NanoCpus": 0, "Memory": 0},
+        "NetworkSettings": {"Networks": {}},
+        "Knarr": {"WasStopped": True},
+    }
+    details["State"] |= {"StartedAt": "1970-01-01T00:00:02Z", "FinishedAt": "1970-01-01T00:00:03.000000001Z"}
+    stats = {"memory_stats": {}, "cpu_stats": {"cpu_usage": {"total_usage": 0}}}
+    for retained in ([], [{"timeNano": 3 * 10**9, "Action": "stop", "Actor": {"Attributes": {}}}]):
+        summary = summarize_details(details, stats, retained)
+        events = sorted((event["at"], event["action"]) for event in summary["events"])
+        assert events == [(1000, "create"), (2000, "start"), (3000, "die"), (3000, "stop")]
+    assert summary["mounts"] == [
+        *("data → /data", "/srv → /srv (read-only)", "tmpfs → /run", "tmpfs → /tmp", "tmpfs → /ro (read-only)")
+    ]
 
 
 def test_engine_access_outlives_a_restart_as_it_was() -> None:

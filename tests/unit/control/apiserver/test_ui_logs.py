@@ -53,6 +53,42 @@ def test_a_log_that_starts_in_the_middle_says_so() -> None:
     ]
 
 
+REBUILDS = """
+globalThis.window = {};
+const line = (path) => `2027-01-01T00:00:0${/pods\\/(\\d)/.exec(path)[1]}Z line`;
+globalThis.fetch = async (path) => new Response(line(path));
+const { collectLogs, logOf } = await import(process.argv[1]);
+const podOf = (name) => ({
+  metadata: { namespace: "n", name, uid: name, resourceVersion: name },
+  spec: { nodeName: "a", containers: [{ name: "main" }] },
+  status: { containerStatuses: [{ name: "main", state: { running: {} } }] },
+});
+const service = { name: "web", containers: [] };
+for (const [listed, existing, gaps] of JSON.parse(process.argv[2])) {
+  service.pods = [{ namespace: "n", name: listed }];
+  collectLogs([{ services: [service] }], [podOf(existing)], gaps);
+  await logOf({}, service).refresh();
+}
+console.log(JSON.stringify(logOf({}, service).lines.map(({ text }) => text)));
+"""
+
+
+@pytest.mark.parametrize(
+    ("views", "mark"),
+    [
+        ([("1", "1", 0), ("3", "3", 1)], "the connection was lost, so runs may be missing here"),
+        ([("1", "1", 0), ("2", "1", 0), ("3", "3", 0)], "the log of pod 2 is missing"),
+        ([("1", "1", 0), ("1", "1", 1), ("3", "3", 1)], None),
+    ],
+)
+def test_a_run_that_the_browser_never_saw_is_marked(views: list[tuple[str, str, int]], mark: str | None) -> None:
+    """Each view is the pod that ``ctl dev`` lists, the pod that exists, and how often the connection was lost."""
+    argv = ["node", "--no-warnings", "--input-type=module", "-e", REBUILDS, str(server.FILES / "devlogs.js")]
+    texts = json.loads(subprocess.check_output([*argv, json.dumps(views)]))
+    texts.remove("some lines may be missing here")  # without a stream, the end of the first run is unknown
+    assert texts == ["pod 1", "line", *filter(None, [mark]), "pod 3", "line"]
+
+
 def test_in_generated_histories_each_line_appears_once_or_its_place_is_marked() -> None:
     script = Path(__file__).with_name("log_histories.mjs")
     argv = ["node", "--no-warnings", script, (server.FILES / "logbuffer.js").as_uri(), "400"]

@@ -255,11 +255,49 @@ def test_the_command_of_a_terminal_is_split_as_by_a_shell() -> None:
 
 def test_a_service_is_ready_only_while_something_of_it_runs() -> None:
     services = [
-        {"state": "ready", "pods": [], "containers": [{"name": "a"}]},
+        {"state": "ready", "pods": [], "containers": [{"id": "1", "name": "a"}]},
         {"state": "ready", "pods": [{"namespace": "n", "name": "a"}], "containers": []},
     ]
     pod = {"metadata": {"namespace": "n", "name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
-    seen = [(None, None), ([pod], [{"name": "a", "state": "running"}]), ([], [{"name": "a", "state": "exited"}])]
+    running, exited = ([{"name": "a", "verdict": {"health": health}}] for health in ("ready", "stopped"))
+    seen = [(None, None), ([pod], running), ([], exited)]
     projects = call_js(*(["withObservedStates", {"services": services}, *now] for now in seen), module="devstatus.js")
     states = [[service["state"] for service in project["services"]] for project in projects]
     assert states == [["ready", "ready"], ["ready", "ready"], ["stopped", "unknown"]]
+
+
+def test_a_stale_state_of_a_service_gives_way_to_that_of_its_worst_container() -> None:
+    cases = {
+        ("ready", "ready failing"): "failed",
+        ("ready", "completed"): "completed",
+        ("ready", ""): "stopped",
+        ("completed", "stopped"): "stopped",
+        ("stopped", "ready"): "ready",
+        ("starting", "failing"): "failed",
+        ("starting", "ready"): "starting",
+        ("failed", "ready"): "failed",
+        ("building", "failing"): "building",
+    }
+
+    def call(state: str, healths: str) -> list[Any]:
+        service = {"state": state, "pods": [], "containers": [{"id": "1", "name": "a"}]}
+        containers = [{"id": "1", "name": "renamed", "verdict": {"health": health}} for health in healths.split()]
+        return ["withObservedStates", {"services": [service]}, None, containers]
+
+    projects = call_js(*(call(*case) for case in cases), module="devstatus.js")
+    assert [project["services"][0]["state"] for project in projects] == list(cases.values())
+
+
+def test_the_log_opens_on_the_container_that_fails() -> None:
+    healthy = {"name": "healthy", "ready": True, "state": {"running": {}}}
+    old, recent = ({"terminated": {"exitCode": 1, "finishedAt": f"2027-01-{day}T07:59:00Z"}} for day in (14, 15))
+    others = [
+        {"ready": False, "state": {"waiting": {}}, "lastState": old},
+        {"ready": False, "state": old},
+        {"ready": False, "state": {"running": {}}},
+        {**healthy, "lastState": recent},
+        {**healthy, "lastState": old},
+        {"ready": False, "state": {"terminated": {"exitCode": 0}}},
+    ]
+    pods = ({"status": {"containerStatuses": [healthy, {**other, "name": "b"}]}} for other in others)
+    assert call_js(*(["failingContainer", pod] for pod in pods), module="log.js") == [*"bbbb", None, None]

@@ -105,6 +105,17 @@ def test_a_container_is_ready_only_with_evidence(settings, state):
     assert state_of(container(**settings)) == state
 
 
+@pytest.mark.parametrize("settings", [{}, {"ports": [80]}, {"code": 1}, {"code": 137}])
+def test_a_container_that_was_told_to_stop_has_neither_completed_nor_failed(settings):
+    stopped = container("exited", **settings)
+    stopped.details["Knarr"] = {"WasStopped": True}
+    assert state_of(stopped) == state_of(stopped, is_task=True) == "stopped"
+    service = EngineService("db")
+    assert service.stop() and not service.stop() and not service.is_settled
+    service.unsettle()
+    assert service.state == "starting"
+
+
 @pytest.mark.parametrize("condition", ["service_healthy", "service_completed_successfully"])
 @pytest.mark.parametrize(("replicas", "is_met"), [(0, True), (1, False)])
 def test_a_removed_container_meets_no_condition(tmp_path, condition, replicas, is_met):
