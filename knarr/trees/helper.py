@@ -30,8 +30,8 @@ _IN_FLIGHT_MAX = 3
 class Helper:
     """The unpacker's end of the connection to the process. The caller must close it."""
 
-    def __init__(self, tree: Tree, is_volume: bool = False) -> None:
-        """Start the process, without waiting for it. Raises OSError."""
+    def __init__(self, tree: Tree, is_volume: bool) -> None:
+        """Start the process, without waiting for it. For ``is_volume``, see :class:`.Keep`. Raises OSError."""
         # Both processes must encode file names in the same way.
         command = [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", "-m", __name__, str(tree.fd)]
         command += [_VOLUME] if is_volume else []

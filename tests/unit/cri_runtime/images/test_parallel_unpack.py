@@ -30,7 +30,7 @@ pytestmark = pytest.mark.root
 class LateHelper:
     """Takes each batch, and creates its files at the last possible moment."""
 
-    def __init__(self, tree):
+    def __init__(self, tree, is_volume):
         self.unpacker = Unpacker(tree, Keep(needs_owners=True))
         self.files = []
 
@@ -64,8 +64,8 @@ def helpers(monkeypatch):
     """The real helpers that were started. Each is ready before the unpacker goes on, and so gets the next batches."""
     started = []
 
-    def start(tree):
-        started.append(helper := Helper(tree))
+    def start(tree, is_volume):
+        started.append(helper := Helper(tree, is_volume))
         select.select([helper._socket], [], [])
         return helper
 
