@@ -135,7 +135,7 @@ class KernelProcesses:
 class KernelSockets:
     """Implements the protocol ``Sockets``."""
 
-    open_netlink = report_v6_only = listen = connect = _leave_to_kernel
+    open_netlink = report_option = listen = connect = _leave_to_kernel
 
     def bind(self, thread: Thread, fd: int, address: bytes) -> None:
         is_internet = int.from_bytes(address[:2], "little") in (socket.AF_INET, socket.AF_INET6)

@@ -165,7 +165,8 @@ class DatagramRelay:
                     self._send_on_errand(thread, self._refuse(thread, fd, flow))
             return
         network, flow = self._network, self._flows.get((inode, sender, b""))
-        if flow and flow.client and not network.is_isolated() and network.is_allowed(*sender, socket.SOCK_DGRAM):
+        ip, port = sender
+        if flow and flow.client and not network.is_isolated() and network.is_allowed(ip, port, socket.SOCK_DGRAM):
             flow.used_at = time.monotonic()
             flow.socket.sendto(data, flow.client)
 

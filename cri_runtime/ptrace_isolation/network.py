@@ -166,7 +166,7 @@ class Router:
         require(is_inside or target == (ip, port) or not member.is_internal, errno.ENETUNREACH)
         if target[0].startswith("127.") and kind == socket.SOCK_STREAM:
             return choose_server(
-                self.cluster, target, lambda *to: not member.is_internal and self.is_allowed(*to, kind)
+                self.cluster, target, lambda ip, port: not member.is_internal and self.is_allowed(ip, port, kind)
             )
         if target[0].startswith("127."):
             return target
