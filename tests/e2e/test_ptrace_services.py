@@ -75,6 +75,23 @@ for _ in sys.stdin:
     except OSError:
         print("cut", flush=True)
 """
+BOUND = """
+import socket, sys
+for kind, ip in map(str.split, sys.argv[1:]):
+    with socket.socket(type=int(kind)) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind(("", 7946))
+        sock.settimeout(2)
+        try:
+            sock.connect((ip, 80)) if kind == "1" else sock.sendto(b"?", (ip, 80))
+            while kind == "2" and sock.recv(99).split()[0] not in (b"outer", b"web"):
+                pass
+            print("reached")
+        except OSError:
+            print("failed")
+"""
+"""Contacts the outer server or the pod ``web`` from a fixed port, at each ``SOCKET_TYPE IP``."""
 OUTER_API = "10.96.0.1"
 
 
@@ -269,9 +286,13 @@ def test_a_policy_holds_on_every_path_and_cuts_open_connections(host):
     assert host.ask_with(host.from_far, f"tcp:{ADDRESS}:30080")[0].startswith("failed")
     assert set(host.ask("client", *paths)) == {f"web {host.ip['client']}"}
 
+    targets = f"1 {FAR}", f"2 {ROUTER}", "2 255.255.255.255"
+    from_fixed_port = "exec", "client", "--", "python3", "-c", BOUND, *targets
+    assert host.kubectl(*from_fixed_port).split() == ["reached"] * 3
     spec = {"podSelector": {"matchLabels": {"app": "client"}}, "policyTypes": ["Egress"]}
     host.create("NetworkPolicy", "locked", spec, "networking.k8s.io/v1")
     until(lambda: host.ask("client", f"tcp:{FAR}:80")[0].startswith("failed"))
+    assert host.kubectl(*from_fixed_port).split() == ["failed"] * 3
     ingress = host.kubectl("get", "--namespace=kube-system", "service/ingress", "-o", "jsonpath={.spec.clusterIP}")
     assert {
         answer.split()[0] for answer in host.ask("client", f"tcp:{host.ip['service']}:8080", f"tcp:{ingress}:80")
