@@ -10,8 +10,8 @@ import os
 import sys
 lazy import ctypes
 
+from knarr.linux.constants import O_PATH
 lazy from knarr.linux import polled_pidfd
-lazy from knarr.linux.constants import O_PATH
 lazy from knarr.linux.libc import syscall
 
 TYPE_CHECKING = False
