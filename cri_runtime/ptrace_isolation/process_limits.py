@@ -19,6 +19,7 @@ from knarr.cri_runtime.syscalls.model.credentials import REAL, mask_of, require
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.linux import procfs
+from knarr.linux.constants import RLIMITS
 
 UNLIMITED = 2**64 - 1
 _LIMIT = struct.Struct("=QQ")
@@ -80,7 +81,7 @@ class ProcessLimits:
 
     def exchange(self, thread: Thread, target: Thread, new: int, old: int) -> int:
         """Finish prlimit(2) for RLIMIT_NPROC. ``new`` and ``old`` are addresses in the memory of ``thread``, or 0."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NPROC)
+        soft, hard = resource.getrlimit(RLIMITS["RLIMIT_NPROC"])
         previous = target.directories.process_limit or (soft & UNLIMITED, hard & UNLIMITED)
         if new:
             soft, hard = _LIMIT.unpack(memory.read(thread.tid, new, _LIMIT.size))

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import resource
 import signal
 import stat
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from knarr.cri_runtime.syscalls.results import Result, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
+from knarr.linux.constants import RLIMITS
 from knarr.linux.paths import Held
 
 _NAME_BYTES = 65
@@ -68,7 +68,7 @@ class TracedProcesses:
         )
 
     def exchange_limit(self, thread: Thread, target: Thread, which: int, new: int, old: int) -> int | None:
-        return self.limits.exchange(thread, target, new, old) if which == resource.RLIMIT_NPROC else None
+        return self.limits.exchange(thread, target, new, old) if which == RLIMITS["RLIMIT_NPROC"] else None
 
     def clone(self, thread: Thread, flags: int, *args: int) -> Result:
         """Handle clone(2). CLONE_UNTRACED hides a child only from a debugger, so the tracer must still follow it."""

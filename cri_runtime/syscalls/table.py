@@ -6,7 +6,6 @@ rows, "t" is the calling thread. Calls whose names end in 32 or 64 are made only
 
 import errno
 import os
-import resource
 import socket
 from collections.abc import Callable, Iterable
 from operator import attrgetter
@@ -21,7 +20,7 @@ from knarr.cri_runtime.syscalls.model.permissions import READ, WRITE
 from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
-from knarr.linux.constants import AF_NETLINK, AF_PACKET, SO_PEERCRED
+from knarr.linux.constants import AF_NETLINK, AF_PACKET, RLIMITS, SO_PEERCRED
 
 type Handler = Callable[..., Result]
 type Test = tuple[int, int | None, int]
@@ -268,9 +267,9 @@ WITH_PTRACE = _ALWAYS | _calls(
         **{name: Call(method("processes.refuse", name), call.when) for name, call in _OF_NAMESPACES.items()},
         "open_tree": method("processes.refuse", "open_tree"),
         "ptrace": method("processes.trace"),
-        "prlimit64": _also_when("prlimit64", ((1, resource.RLIMIT_NPROC, INT), (2, None, INT))),
+        "prlimit64": _also_when("prlimit64", ((1, RLIMITS["RLIMIT_NPROC"], INT), (2, None, INT))),
         "setrlimit": Call(
-            lambda t, which, new, *_: processes.prlimit(t, 0, which, new, 0), _one_of(0, resource.RLIMIT_NPROC)
+            lambda t, which, new, *_: processes.prlimit(t, 0, which, new, 0), _one_of(0, RLIMITS["RLIMIT_NPROC"])
         ),
         "clone": Call(
             method("processes.clone"),

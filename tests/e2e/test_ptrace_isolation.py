@@ -203,8 +203,8 @@ def test_the_first_process_is_not_protected_from_a_signal_that_it_raises(host):
     assert host.run("ctl", *RUN, "--rm", "box", "python3", "-c", script, check=False).returncode == 128 + 1
 
 
-def test_the_init_process_has_dockers_name(host):
-    assert host.sh("cat /proc/1/comm", "--init") == "docker-init\n"
+def test_the_init_process_has_dockers_name(host, overlay):
+    assert [engine.sh("cat /proc/1/comm", "--init") for engine in (host, overlay)] == ["docker-init\n"] * 2
 
 
 @pytest.mark.parametrize(

@@ -54,7 +54,7 @@ EVERY_LINUX = {
     "errno": "ESOCKTNOSUPPORT",
     "fcntl": "LOCK_EX LOCK_NB LOCK_SH LOCK_UN flock",
     "os": """chroot getxattr initgroups listxattr major makedev minor removexattr sched_getaffinity sendfile setgroups
-        getgrouplist setxattr XATTR_CREATE""",
+        getgrouplist setxattr wait4 XATTR_CREATE""",
     "select": "EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLOUT epoll",
     "signal": "SIGIO",
     "socket": "MSG_DONTWAIT inet_aton",
