@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -193,6 +194,56 @@ def test_egress_rules_apply_to_dns_and_to_the_ingress_controller(cluster: Any, p
     cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("out", "near", policyTypes=["Egress"], egress=[to_edge])))
     expect(False, True, True)  # the backend's ingress rules admit the controller
     cluster.ctl("delete", "netpol,ingress", "--all")
+
+
+def test_new_pods_wait_for_a_stopped_proxy_only_if_the_rules_concern_them(
+    cluster: Any, pods: dict[str, str], opens: Callable[..., None]
+) -> None:
+    node = cluster.get("pod", "far")["spec"]["nodeName"]
+
+    def create(*objects: dict[str, Any]) -> None:
+        cluster.ctl("create", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+    def client(name: str, target: str, **annotations: str) -> dict[str, Any]:
+        """Return a pod whose init container probes ``target`` at once."""
+        item = pod(name, node, "import time; time.sleep(10000)")
+        probe = {"name": "probe", "command": ["python3", "-c", PROBE, target], "ports": []}
+        item["spec"]["initContainers"] = [item["spec"]["containers"][0] | probe]
+        item["metadata"]["annotations"] = annotations
+        return item
+
+    def result(name: str) -> str:
+        cluster.ctl("wait", "pod", name, "--for=condition=Initialized", "--timeout=60s")
+        return cluster.ctl("logs", name, "-c", "probe").strip()
+
+    def waiting() -> set[str]:
+        events = cluster.get("events", "--field-selector=reason=WaitingForNetworkPolicy")["items"]
+        return {event["involvedObject"]["name"] for event in events}
+
+    lineage = {"knarr.dev/keep-address": "friend"}
+    friends = [{"podSelector": {"matchLabels": {"app": app}}} for app in ("friend", "jailed")]
+    friend = pod("friend", node, "import signal, sys; signal.signal(15, lambda *_: sys.exit()); signal.pause()")
+    friend["metadata"]["annotations"] = lineage
+    friend["spec"]["terminationGracePeriodSeconds"] = 30  # so that its deletion waits until its address is free
+    create(policy("web", "web", ingress=[{"from": friends}]), friend)
+    cluster.ctl("wait", "pod", "friend", "--for=condition=Ready", "--timeout=60s")
+    opens("friend", *pods)
+    address = cluster.get("pod", "friend")["status"]["podIP"]
+
+    os.kill(proxy := cluster.pid("proxy"), signal.SIGSTOP)
+    try:
+        cluster.ctl("delete", "pod", "friend")
+        create(policy("jail", "jailed", policyTypes=["Egress"]), client("jailed", pods["http"]))
+        create(client("heir", pods["http"], **lineage), client("free", "127.0.0.1:1"))
+        assert result("free") == "False"
+        until(lambda: waiting() >= {"jailed", "heir"}, "the pods report that they wait")
+        assert "free" not in waiting()
+        assert cluster.get("pod", "heir")["status"]["podIP"] == address
+    finally:
+        os.kill(proxy, signal.SIGCONT)
+    assert [result("jailed"), result("heir")] == ["False", "False"]
+    cluster.ctl("delete", "pod", "jailed", "heir", "free", "--wait=false")
+    cluster.ctl("delete", "netpol", "--all")
 
 
 def test_a_stopped_cluster_leaves_no_table(cluster: Any) -> None:

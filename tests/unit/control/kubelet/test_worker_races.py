@@ -36,6 +36,7 @@ class Host:
         services.runtime.observe = self.observe
         services.runtime.call = self.call
         services.client = self
+        services.policy_gate = None
         self.worker = PodWorker(services, "u1")
         self.worker._executor._create = AsyncMock(return_value="main-0")
         self.worker._release = AsyncMock(return_value=True)

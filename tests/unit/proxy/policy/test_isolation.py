@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 
 from knarr.control.api.codec import from_json
-from knarr.control.api.networking.isolation import isolate
+from knarr.control.api.networking.isolation import Evaluation, isolate
 from knarr.network import ranges
 
 NAMESPACE_LABELS = {"a": {"team": "x"}, "b": {"team": "y"}}
@@ -159,6 +159,26 @@ def test_the_blocked_clients_are_those_of_the_reference_model(found):
                     found, "Egress", "to", sender, address, target, target, protocol, number
                 )
                 assert ranges.contains(denied, ranges.number(client)) is not open_, (client, address, protocol, number)
+
+
+@pytest.mark.slow
+@settings(max_examples=50, deadline=None)
+@given(policies, st.lists(st.tuples(st.integers(2, 5), st.none() | st.sampled_from(PODS)), max_size=8))
+def test_an_updated_evaluation_equals_a_new_one(found, changes):
+    found, namespaces = ([from_json(obj) for obj in objects] for objects in (found, NAMESPACES))
+    evaluation = Evaluation(found, [], namespaces, [])
+    pods = {}
+    for number, template in changes:
+        address = f"10.244.0.{number}"
+        pods[address] = template and from_json({**template, "status": {"podIP": address}})
+        before = evaluation.result()
+        is_affected = evaluation.update({ranges.number(address): pods[address]})
+        updated, fresh = evaluation.result(), isolate(found, filter(None, pods.values()), namespaces, [])
+        assert is_affected or updated == before
+        assert (updated.holders, updated.permissions) == (fresh.holders, fresh.permissions)
+        for target in map(ranges.number, (*pods, *OUTSIDE)):
+            for port in PORTS:
+                assert updated.denied_clients(target, "TCP", port) == fresh.denied_clients(target, "TCP", port)
 
 
 def test_an_isolated_pod_reaches_its_own_additional_node_but_no_other():
