@@ -115,7 +115,7 @@ def find_missing(
     still exists counts as missing if it is only waiting for the garbage collector.
     """
     losses = find_losses(before, after, earlier)
-    gone = {obj["metadata"]["uid"] for obj in (before, *losses.dependents)} - _live_uids(survey)
+    gone = {obj["metadata"]["uid"] for obj in (before, *earlier.objects)} - _live_uids(survey)
     gone |= {obj["metadata"]["uid"] for obj in _find_dependents(gone, survey.objects)}
     present = {_identity(obj) for obj in survey.objects if obj["metadata"]["uid"] not in gone}
     parts = _missing_parts(before, restored, survey) if after is None else []

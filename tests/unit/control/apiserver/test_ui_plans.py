@@ -134,6 +134,10 @@ def test_the_check_names_what_did_not_come_back() -> None:
     scaled = new("Deployment", "apps/v1", spec={"template": {}, "replicas": 0})
     assert check(DEPLOYMENT, PODS, DEPLOYMENT, DEPLOYMENT, *PODS, after=scaled) == ""
     assert check(DEPLOYMENT, PODS, DEPLOYMENT, DEPLOYMENT, *REVISIONS, after=scaled) == "Secret key"
+    terminating = owned("Pod", "pod", "current", deletionTimestamp="now")
+    assert (
+        check(DEPLOYMENT, PODS, DEPLOYMENT, DEPLOYMENT, *REVISIONS, terminating, PODS[-1], after=scaled) == "Secret key"
+    )
 
 
 def test_the_check_compares_the_restored_object() -> None:
