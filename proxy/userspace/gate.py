@@ -5,8 +5,8 @@ import select
 import socket
 from collections.abc import Callable
 
-from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
 from knarr.proxy.userspace.reactor import Reactor
+lazy from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
 
 log = logging.getLogger(__name__)
 

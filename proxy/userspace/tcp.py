@@ -22,13 +22,13 @@ from collections.abc import Callable
 from typing import Any
 
 from knarr.linux.constants import EPOLLRDHUP, SO_REUSEPORT
-from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
 from knarr.network.cluster_addresses import addresses
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.gate import ListenerGate
 from knarr.proxy.userspace.reactor import Reactor, Timer
 from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
 from knarr.proxy.userspace.splice import Pipe, PipePool
+lazy from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
 
 BUFFER_BYTES = 64 << 10
 """The size of the read buffer, which all connections share."""

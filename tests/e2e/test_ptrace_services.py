@@ -182,6 +182,26 @@ def test_a_server_sees_its_client_on_every_path(host, pod):
     assert dict(zip(targets, host.ask(pod, *targets), strict=True)) == dict.fromkeys(targets, f"web {host.ip[pod]}")
 
 
+def test_a_service_accepts_a_connection_only_if_its_backend_does(host):
+    closed = [{"name": "closed", "port": 81}]
+    host.create("Service", "own", {"selector": {"app": "web"}, "ports": [{"name": "open", "port": 80}, *closed]})
+    host.create("Service", "far", {"ports": [{"name": "open", "port": 80}, *closed]})
+    subset = {"addresses": [{"ip": FAR}], "ports": [{"name": "open", "port": 80}, *closed]}
+    endpoints = {"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "far"}, "subsets": [subset]}
+    host.kubectl("create", "--filename=-", input=json.dumps(endpoints))
+    until(lambda: host.ask("web", "tcp:own:80", "tcp:far:80") == [f"web {host.ip['web']}", f"outer {ADDRESS}"])
+    assert host.ask("web", "tcp:own:81", "tcp:far:81") == ["failed [Errno 111] Connection refused"] * 2
+
+
+def test_a_node_without_a_pod_does_not_serve_a_local_node_port(host):
+    service = {"type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"app": "daemon"}}
+    host.create("Service", "local", service | {"ports": [{"port": 80, "nodePort": 30081}]})
+    until(lambda: host.ask_with(host.as_user, f"tcp:{ADDRESS}:30081")[0].startswith("daemon"))
+    assert host.ask_with(host.from_far, f"tcp:{ADDRESS}:30081")[0].startswith("failed")
+    assert host.ask("remote", f"tcp:{ADDRESS}:30081")[0].startswith("failed")
+    assert host.ask("client", f"tcp:{host.ip['daemon']}:30081")[0].startswith("daemon")
+
+
 def test_pods_on_the_hosts_network_reach_the_cluster_and_have_their_nodes_ports(host):
     assert host.ask("agent", *both("web:8080"), *both(f"{host.ip['web']}:80")) == [f"web {host.ip['gateway']}"] * 4
     assert host.ask("client", *both(f"{host.ip['daemon']}:80")) == [f"daemon {host.ip['client']}"] * 2

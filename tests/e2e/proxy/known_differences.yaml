@@ -16,18 +16,16 @@ dns:
 
 # The lines read "CLIENT to ADDRESS_TYPE PROTOCOL (seed N SERVICE TRAITS): knarr ...; kube-proxy ...".
 services:
-- match: '^(?!outside.*external-local)(?=.*(closed|starting-pod))(host|outside|pod to NodePort|.*(own|host)-backend).*: knarr (accepted and reset|timeout)(, refused)?; kube-proxy refused$'
-  reason: The userspace proxy accepts a TCP connection before it contacts a backend, and does not pass on UDP refusals.
+- match: '^(?!outside.*external-local)(?=.* UDP )(?=.*(closed|starting-pod))(host|outside|pod to NodePort|.*(own|host)-backend).*: knarr timeout(, refused)?; kube-proxy refused$'
+  reason: The userspace proxy does not pass on UDP refusals.
 - match: 'UDP .*own-backend.*: knarr refused, timeout; kube-proxy refused$'
   reason: The userspace proxy connects a pod to itself, and does not pass on UDP refusals.
-- match: '^(outside .*source-ranges|.*source-ranges.*host-backend).*: knarr accepted and reset; kube-proxy timeout$'
-  reason: The userspace proxy has to accept a connection to learn the client's address.
 - match: 'starting-pod.*: knarr (10\..*); kube-proxy \1, refused$'
   reason: If a pod refuses, knarr tries another.
 - match: 'affinity.*starting-pod.*: knarr (one backend|refused); kube-proxy (one backend|refused)$'
   reason: A client stays with a pod that is chosen at random, and that pod may or may not listen.
-- match: '^(?!outside.*external-local)(host|outside|pod to NodePort).*affinity.*starting-pod.*: knarr (timeout|accepted and reset); kube-proxy one backend$'
-  reason: The same, if the client stays with a pod that does not listen, and the userspace proxy hides that refusal.
+- match: '^(?!outside.*external-local)(host|outside|pod to NodePort).*affinity.*starting-pod.*: knarr timeout; kube-proxy one backend$'
+  reason: The same, if the client stays with a pod that does not listen, and the userspace proxy hides that UDP refusal.
 - match: '^pod to ClusterIP .*host-backend.*: knarr .*masqueraded; kube-proxy 1'
   reason: The userspace proxy serves Services with backends outside the pod network, and so hides the client's address.
 - match: 'to ClusterIP .*internal-local.*: knarr refused; kube-proxy timeout$'
