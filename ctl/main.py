@@ -296,6 +296,7 @@ def main() -> None:
     """
     words = _utf8_arguments()
     imports.fail_after_upgrade()
+    __import__("knarr.formats.limits")  # it raises the recursion limit, which a lazy import could do too late
     if not _is_eager(words):
         imports.make_all_lazy()
     os._exit(exit_code_of(words, warm.directory_for(words, ROOT.commands)))

@@ -13,13 +13,14 @@ if TYPE_CHECKING:
 
 RELEASE_FILE = f"{os.path.dirname(__file__)}/release.py"
 """The file with the version. Every installation writes it, and in a checkout, every new release changes it."""
+REGISTERING = ("_pb2", ".cel.library", ".cri.commands")
+"""The ends of the names of the modules whose imports register something: descriptors, functions or commands."""
 UPGRADED = "error: knarr was upgraded or removed while this process was running"
 
 
 def make_all_lazy() -> None:
     """From now on, treat every import at the top of a file as a ``lazy import``."""
-    # Generated protobuf code imports its dependencies for their side effect, which is to register their descriptors.
-    sys.set_lazy_imports_filter(lambda importer, _module, _names: not (importer or "").endswith("_pb2"))
+    sys.set_lazy_imports_filter(lambda importer, _module, _names: not (importer or "").endswith(REGISTERING))
     sys.set_lazy_imports("all")
 
 

@@ -106,3 +106,36 @@ def test_a_push_imports_no_slow_modules() -> None:
     )
     external = {name for name in loaded if name.partition(".")[0] != "knarr"}
     assert external <= {"_socket", "_struct", "_types", "gc", "struct", "types"}
+
+
+REGISTERED = """
+import sys
+from knarr.ctl import main
+from knarr.ctl.lib.parsing.cli import Group
+
+def show(group):
+    for name in group.commands:
+        command = group.find(name)
+        print(name, [parameter.names for parameter in command.parameters])
+        if isinstance(command, Group):
+            show(command)
+
+def run(words):
+    limit = sys.getrecursionlimit()
+    show(main.ROOT)
+    from knarr.control.api.cel.library import OVERLOADS
+    print(sorted(OVERLOADS), limit == sys.getrecursionlimit(), sys.get_lazy_imports(), sep="\\n")
+
+main.run = run
+main.main()
+"""
+
+
+@pytest.mark.slow
+def test_lazy_imports_lose_nothing_that_a_module_registers() -> None:
+    def registered(command: str) -> list[str]:
+        return subprocess.check_output([sys.executable, "-c", REGISTERED, command], text=True).splitlines()
+
+    *lazy, has_limit, mode = registered("get")
+    assert (has_limit, mode) == ("True", "all")
+    assert [*lazy, "True", "normal"] == registered("up")
