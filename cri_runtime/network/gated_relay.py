@@ -1,4 +1,4 @@
-"""A TCP relay whose clients' handshakes succeed only if the server accepts (see ``knarr/linux/handshakes.py``)."""
+"""A TCP relay whose clients' handshakes succeed only if the server accepts (see ``knarr/network/handshakes.py``)."""
 
 import asyncio
 import errno
@@ -6,7 +6,7 @@ import socket
 from contextlib import ExitStack
 
 from knarr.cri_runtime.network.relay import FLOWS_MAX, Endpoint, Relay, RouteFunc, Side, connections
-from knarr.linux.handshakes import HOLD_S, HandshakeGate, Syn
+from knarr.network.handshakes import HOLD_S, HandshakeGate, Syn
 
 _CLIENT_RETRIES = {errno.ETIMEDOUT, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 """The errors that a client is not told about. It repeats its SYN until its own timeout ends."""

@@ -20,7 +20,7 @@ class Addresses:
     flags: Sequence[str] = ()
     """The flags that make a child process use the same addresses."""
     can_hold_handshakes = True
-    """Whether a relay may use raw sockets to delay its clients' handshakes (see ``knarr/linux/handshakes.py``)."""
+    """Whether a relay may use raw sockets to delay its clients' handshakes (see ``knarr/network/handshakes.py``)."""
 
     def to_bind(self, host: str) -> str:
         """Return the address that a server of the node must bind, in order to be reachable at ``host``."""

@@ -1,4 +1,4 @@
-"""Passes the held-back handshakes of a worker's TCP listeners to those listeners (see ``linux/handshakes.py``)."""
+"""Passes the held-back handshakes of a worker's TCP listeners to those listeners (see ``network/handshakes.py``)."""
 
 import logging
 import select
@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 
 from knarr.proxy.userspace.reactor import Reactor
-lazy from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
+lazy from knarr.network.handshakes import Endpoint, HandshakeGate, Syn
 
 log = logging.getLogger(__name__)
 

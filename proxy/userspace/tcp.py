@@ -28,7 +28,7 @@ from knarr.proxy.userspace.gate import ListenerGate
 from knarr.proxy.userspace.reactor import Reactor, Timer
 from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
 from knarr.proxy.userspace.splice import Pipe, PipePool
-lazy from knarr.linux.handshakes import Endpoint, HandshakeGate, Syn
+lazy from knarr.network.handshakes import Endpoint, HandshakeGate, Syn
 
 BUFFER_BYTES = 64 << 10
 """The size of the read buffer, which all connections share."""

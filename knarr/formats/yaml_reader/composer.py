@@ -41,7 +41,7 @@ def compose(
 
 
 def _require_utf8(event: Any) -> Any:
-    if isinstance(event, yaml.ScalarEvent) and _INVALID in event.value:
+    if _INVALID in getattr(event, "value", ""):  # only scalars have one
         raise YamlError(f"the value that begins in line {event.start_mark.line + 1} is {NOT_UTF8}")
     return event
 

@@ -32,7 +32,6 @@ from knarr.ctl.local.state.addresses import interfaces, source_for
 from knarr.linux import resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
-from knarr.linux.handshakes import HandshakeGate
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 from knarr.network.forwarded_ports import (
@@ -47,6 +46,7 @@ from knarr.network.forwarded_ports import (
     plan_ipv6_aliases,
     plan_outward,
 )
+from knarr.network.handshakes import HandshakeGate
 from knarr.network.service_ports import DIRECTORY, ServicePorts
 from knarr.storage.files import replace_file, version_of
 
