@@ -114,7 +114,7 @@ from knarr.ctl import main
 from knarr.ctl.lib.parsing.cli import Group
 
 def show(group):
-    for name in group.commands:
+    for name in sorted(group.commands):
         command = group.find(name)
         print(name, [parameter.names for parameter in command.parameters])
         if isinstance(command, Group):
