@@ -128,6 +128,9 @@ COUNTER_TTL_S = 86_400.0
 AFFINITY_BUCKETS = 256
 """The number of hash buckets for external clients with session affinity. Each bucket maps to one pod."""
 
+EDITED_MIN = 16
+"""The number of backends from which a listener's elements are edited when its backends change, instead of replaced."""
+
 DESTINATION = (nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2))
 
 Counts = dict[tuple[int, int, int], dict[tuple[int, int], tuple[int, int]]]
@@ -142,6 +145,23 @@ class ListenerRules:
     number: int
     backend_ids: tuple[int, ...] = ()
     """Each backend's ID in the nftables set ``affinity``, or empty if this listener does not use that set."""
+    order: tuple[Backend, ...] = ()
+    """The backends in round-robin order, if that order was carried over from the listener's previous rules."""
+
+    def edited(self, listener: Listener) -> ListenerRules | None:
+        """Return rules for ``listener`` that keep this chain and most of its elements, or None if that does not pay."""
+        versions = self.listener, listener
+        if len(listener.backends) < EDITED_MIN or self.listener.endpoint != listener.endpoint:
+            return None
+        if any(item.from_outside or item.affinity_s or depends_on_client(item) for item in versions):
+            return None
+        desired = set(listener.backends)
+        order = self._turns()
+        # The backends that are new, or whose turns no longer exist, take the free turns.
+        kept = [backend if backend in desired else None for backend in order[: len(desired)]]
+        kept += [None] * (len(desired) - len(kept))
+        moved = iter(sorted(desired.difference(kept)))
+        return ListenerRules(listener, self.number, order=tuple(backend or next(moved) for backend in kept))
 
     @property
     def destination_key(self) -> tuple[int, int, int]:
@@ -263,6 +283,8 @@ class ListenerRules:
 
     def _turns(self) -> Sequence[Backend]:
         """Return the backend for each round-robin position, or for each hash bucket with session affinity."""
+        if self.order:
+            return self.order
         backends = self.listener.backends
         if self.listener.affinity_s and backends:
             by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
@@ -285,6 +307,17 @@ def add(table: str, parts: Sequence[ListenerRules], fresh: Iterable[str]) -> Ite
         yield from (nft.add_rule(table, part.chain, *rule) for rule in part.rules())
     for name, chains in _by_set((*part.entry, part.chain) for part in parts):
         yield from nft.add_verdicts(table, name, chains)
+
+
+def edit(table: str, old: ListenerRules, new: ListenerRules) -> Iterator[Request]:
+    """Yield the netlink requests that change a listener's rules to another version with the same chain."""
+    before, after = set(old.elements()), set(new.elements())
+    for name, keys in _by_set(before - after):
+        yield from nft.delete_values(table, name, keys)
+    for name, elements in _by_set(after - before):
+        yield from nft.add_values(table, name, elements)
+    yield nft.flush_chain(table, new.chain)
+    yield from (nft.add_rule(table, new.chain, *rule) for rule in new.rules())
 
 
 def remove(table: str, parts: Sequence[ListenerRules]) -> Iterator[Request]:

@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import logging
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from typing import Protocol
@@ -19,7 +19,7 @@ from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
 from knarr.proxy.kernel.nflog import Accepted, NoResponse, Refused, parse_packet
-from knarr.proxy.kernel.rules import Counts, ListenerRules, add, create, decode_count_key, log_group, remove
+from knarr.proxy.kernel.rules import Counts, ListenerRules, add, create, decode_count_key, edit, log_group, remove
 from knarr.proxy.kernel.sets import COUNTS, FRESH
 from knarr.proxy.planning.services import Listener
 
@@ -83,6 +83,8 @@ class KernelTable:
 
     def _rules_for(self, listener: Listener, before: Iterable[ListenerRules]) -> ListenerRules:
         """Build a listener's rules, reusing the backend IDs in ``before`` so that session affinity is preserved."""
+        if edited := next(filter(None, (part.edited(listener) for part in before)), None):
+            return edited
         if listener.from_outside or not listener.affinity_s:
             return ListenerRules(listener, next(self._numbers))
         known = {
@@ -209,10 +211,10 @@ class KernelTable:
                 self._remove()
         elif written is None or (new and not written):
             table = create(self.name, self.clients, self._near, self.serves_pods, self._filters_bridges)
-            self._send([*self._removal(), *table, *self._add((), new)])
+            self._send([*self._removal(), *table, *add(self.name, [*new], _addresses(new))])
             self._delete_stale_flows()
         elif old != new:
-            self._send([*remove(self.name, [*(old - new)]), *self._add(old, new - old)])
+            self._send([*self._update(old, new)])
         self._written = written or {}
         for service in changed:
             if service in self._desired:
@@ -222,10 +224,13 @@ class KernelTable:
         self._changed.clear()
         self._delete_flows(old, new)
 
-    def _add(self, old: Iterable[ListenerRules], new: set[ListenerRules]) -> Iterable[Request]:
-        known = {backend.address for part in old for backend in part.listener.backends}
-        fresh = {backend.address for part in new for backend in part.listener.backends} - known
-        return add(self.name, [*new], fresh)
+    def _update(self, old: set[ListenerRules], new: set[ListenerRules]) -> Iterator[Request]:
+        before, after = ({part.number: part for part in parts} for parts in (old - new, new - old))
+        yield from remove(self.name, [part for number, part in before.items() if number not in after])
+        added = [part for number, part in after.items() if number not in before]
+        yield from add(self.name, added, _addresses(after.values()) - _addresses(old))
+        for number in before.keys() & after.keys():
+            yield from edit(self.name, before[number], after[number])
 
     def _delete_flows(self, old: set[ListenerRules], new: set[ListenerRules]) -> None:
         """Delete the conntrack entries that point to removed backends, so that their clients get another backend.
@@ -234,12 +239,11 @@ class KernelTable:
         """
         for _, _, port in _udp_ports_for_outside(old) ^ _udp_ports_for_outside(new):  # from or to the proxy
             conntrack.forget_port(self._kernel(), port)
-        remaining = {(part.entry, backend.address) for part in new for backend in part.listener.backends}
+        remaining: dict[tuple[str, bytes], set[str]] = {part.entry: _addresses([part]) for part in new}
         removed = {
-            (part.listener.protocol, backend.address)
+            (part.listener.protocol, address)
             for part in old - new
-            for backend in part.listener.backends
-            if (part.entry, backend.address) not in remaining
+            for address in _addresses([part]).difference(remaining.get(part.entry, ()))
         }
         if len(removed) > SEARCHES_MAX:
             return self._delete_stale_flows()
@@ -285,6 +289,10 @@ class KernelTable:
         if self._socket is None:
             self._socket = Netlink(NETLINK_NETFILTER)
         return self._socket
+
+
+def _addresses(parts: Iterable[ListenerRules]) -> set[str]:
+    return {backend.address for part in parts for backend in part.listener.backends}
 
 
 def _udp_ports_for_outside(parts: Iterable[ListenerRules]) -> set[tuple[int, int, int]]:

@@ -335,3 +335,20 @@ async def test_a_udp_flow_moves_to_a_live_pod(ns: Any, node: Any, start_proxy: A
         await until_async(lambda sock=sock: responds(sock, "10.244.0.3"))
     for opened in (*servers.values(), *clients):
         opened.close()
+
+
+def test_a_large_service_keeps_its_chain_and_gives_each_backend_one_turn_as_its_pods_change(ns: Any) -> None:
+    chains = set()
+    with closing(KernelTable("knarr_pods_test", serves_pods=True)) as table:
+        table.place(["10.244.0.0/24"])
+        for hosts in (range(2, 30), range(2, 31), range(5, 31), [*range(9, 20), *range(40, 60)], range(10, 44, 2)):
+            backends = tuple(Backend(f"10.244.0.{host}", 8080) for host in hosts)
+            table.replace("a/web", [Listener("a", "web", "", "TCP", VIP, 80, "ClusterIP", backends)])
+            ns.call(table.keep)
+            rules = ns.run("nft", "list", "ruleset")
+            turns = re.findall(r"(?<!\. )0x(\w{8}) \. 0x\w{8} : 10\.244\.0\.(\d+)", rules)
+            assert sorted(int(turn, 16) for turn, _ in turns) == [*range(len(hosts))]
+            assert sorted(int(host) for _, host in turns) == [*hosts]
+            assert set(re.findall(r"numgen inc mod (\d+)", rules)) == {str(len(hosts))}
+            chains.update(re.findall(r"chain (service\d+)", rules))
+    assert len(chains) == 1
