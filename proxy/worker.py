@@ -87,6 +87,8 @@ class Worker:
     | report | none | report |
     | sync | none | an empty report |
     | share | none | none |
+    | rest | none | none |
+    | serve_alone | none | none |
     | drain | grace_s | none |
 
     The worker also sends these notifications:
@@ -101,7 +103,8 @@ class Worker:
         self.reactor = Reactor()
         self.descriptors = raise_open_file_limit()
         self.path = DataPath(self.reactor, 0)
-        self.path.gate = ListenerGate(self.reactor) if self.path.addresses.can_hold_handshakes else None
+        self._gate = ListenerGate(self.reactor) if self.path.addresses.can_hold_handshakes else None
+        self.path.gate = self._gate
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
         self.path.on_refusal = self._report_refusal
         self.path.on_retry = self._report_retry
@@ -110,7 +113,7 @@ class Worker:
         self.path.on_accept = LoadReporter(self.reactor, lambda share: self._send({"load": share})).begin
         self.listeners: dict[int, Listener | DatagramListener] = {}
         self._denied: dict[int, Ranges] = {}  # by guard
-        self._is_shared = False
+        self._is_shared = self._is_resting = False
         self._channel = channel
         self._rng = random.Random()  # shared by all balancers: its state takes 2.5 kB
         self._inbox = b""
@@ -177,15 +180,33 @@ class Worker:
         balancer = Balancer(time.monotonic, self._rng)
         if message["protocol"] == "UDP":
             return DatagramListener(self.path, balancer, bind(message["address"], message["port"]))
-        return Listener(self.path, balancer, listen(message["address"], message["port"], self._is_shared))
+        listener = Listener(self.path, balancer, listen(message["address"], message["port"], self._is_shared))
+        if self._is_resting:
+            listener.rest()
+        return listener
+
+    def _tcp_listeners(self) -> list[Listener]:
+        return [listener for listener in self.listeners.values() if isinstance(listener, Listener)]
 
     def share(self, _message: dict[str, Any]) -> None:
         """Let other worker processes listen on the same TCP addresses (SO_REUSEPORT)."""
         self.path.gate = None
         self._is_shared = True  # only on request, or another cluster's proxy could silently share these ports
-        for listener in self.listeners.values():
-            if isinstance(listener, Listener):
-                listener.share()
+        self._is_resting = False
+        for listener in self._tcp_listeners():
+            listener.share()
+
+    def rest(self, _message: dict[str, Any]) -> None:
+        """Accept no more TCP connections until the next command ``share``."""
+        self._is_resting = True
+        for listener in self._tcp_listeners():
+            listener.rest()
+
+    def serve_alone(self, _message: dict[str, Any]) -> None:
+        """Use the gate again, because all other workers rest."""
+        self.path.gate = self._gate
+        for listener in self._tcp_listeners():
+            listener.use_gate()
 
     def close(self, message: dict[str, Any]) -> None:
         """Close the listener with the given ID, if it is open."""

@@ -52,6 +52,11 @@ class Reactor:
         """Change what ``fd`` is watched for."""
         self._epoll.modify(fd, events)
 
+    def remove(self, fd: int) -> None:
+        """Stop watching a descriptor that stays open."""
+        self._epoll.unregister(fd)
+        self.forget(fd)
+
     def forget(self, fd: int) -> None:
         """Remove the handler of a descriptor that is about to be closed.
 

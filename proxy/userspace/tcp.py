@@ -26,7 +26,7 @@ from knarr.network.cluster_addresses import addresses
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.gate import ListenerGate
 from knarr.proxy.userspace.reactor import Reactor, Timer
-from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
+from knarr.proxy.userspace.sockets import BACKLOG, Networks, accept, admits, open_socket, reset, reset_on_close
 from knarr.proxy.userspace.splice import Pipe, PipePool
 lazy from knarr.network.handshakes import Endpoint, HandshakeGate, Syn
 
@@ -139,10 +139,15 @@ class Listener:
         self._paused = False
         self._retry: Timer | None = None
         self.held: dict[Endpoint, Connection] = {}  # the connections whose clients have not been accepted yet
-        self._gate = path.gate
+        self._is_resting = False
         path.reactor.add(sock.fileno(), select.EPOLLIN, self.on_events)
+        self.use_gate()
+
+    def use_gate(self) -> None:
+        """Accept a client only after a backend has accepted, if this process has a gate."""
+        self._gate = self.path.gate
         if self._gate is not None:
-            self._gate.add(sock, self._on_syn)
+            self._gate.add(self._sock, self._on_syn)
 
     def _on_syn(self, gate: HandshakeGate, syn: Syn) -> None:
         if (connection := self.held.get(syn.client)) is not None:
@@ -210,6 +215,19 @@ class Listener:
         if self._gate is not None:
             self._gate.remove(self._sock)
         self._sock.setsockopt(socket.SOL_SOCKET, SO_REUSEPORT, 1)
+        if self._is_resting:
+            self._is_resting = False
+            self._sock.listen(BACKLOG)
+            self.path.reactor.add(self._sock.fileno(), select.EPOLLIN, self.on_events)
+
+    def rest(self) -> None:
+        """Leave new clients to the other processes until :meth:`share` is called. Open connections continue."""
+        if not self._is_resting:
+            self.on_events(select.EPOLLIN)  # the kernel would reset the clients that are waiting
+            self._is_resting = True
+            self._paused = False
+            self.path.reactor.remove(self._sock.fileno())
+            self._sock.shutdown(socket.SHUT_RD)  # on Linux, the socket stops listening, and keeps its address
 
     def close(self) -> None:
         """Stop accepting. Open connections continue."""

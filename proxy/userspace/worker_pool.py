@@ -1,8 +1,9 @@
 """Starts and supervises the worker processes that forward TCP and UDP traffic.
 
 The first worker serves every listener. When all workers are busy and a CPU is idle, another one starts and shares the
-TCP listeners (SO_REUSEPORT). UDP and session affinity need per-client state, so they stay in the first worker. Extra
-workers keep running when the load drops, because their connection counters would otherwise be lost.
+TCP listeners (SO_REUSEPORT). UDP and session affinity need per-client state, so they stay in the first worker. When
+the load drops, the other workers rest, because only a worker that listens alone can refuse a client for its backends.
+They keep running, because their connections and counters would otherwise be lost.
 """
 
 import asyncio
@@ -30,6 +31,9 @@ Message = dict[str, Any]
 
 BUSY = 0.7
 """The fraction of a CPU that every worker must use, and the host must have spare, before a worker is added."""
+
+QUIET = 0.1
+"""The fraction of a CPU below which the first worker serves alone again."""
 
 RECENT_S = 10.0
 """The longest measurement interval, in seconds, whose average still counts as the current CPU load."""
@@ -149,7 +153,7 @@ class Workers:
         self._others: list[Worker] = []
         self._shared: dict[int, Message] = {}  # the "open" message of each listener that all workers serve
         self._denied: dict[int, Ranges] = {}  # by guard
-        self._is_sharing = self._is_growing = self._is_stopping = False
+        self._is_sharing = self._is_resting = self._is_changing = self._is_stopping = False
 
     async def run(self) -> None:
         """Keep the first worker running and add workers as needed, until canceled or stopped."""
@@ -228,24 +232,46 @@ class Workers:
         worker.send_message({"op": "deny", "guards": [*self._denied.items()]})
         if self._is_sharing:
             worker.send_message({"op": "share"})
+        if self._is_resting:
+            worker.send_message({"op": "serve_alone"})
         return worker
 
     async def _listen(self, worker: Worker, tasks: TaskGroup) -> None:
         async for message in worker.messages():
             if "load" in message:
                 worker.load = message["load"]
-                self._grow(tasks)
+                self._adapt(tasks)
             elif worker is self._first or message.keys() & {"first", "refused", "retried"}:
                 self._on_message(message)
 
-    def _grow(self, tasks: TaskGroup) -> None:
-        """Start another process if all are busy and a CPU is idle."""
-        workers = self._all()
+    def _adapt(self, tasks: TaskGroup) -> None:
+        """Use more processes if all are busy and a CPU is idle, or only the first one if that is quiet."""
         idle = self._cpus.idle()
+        if self._first is None or self._is_changing:
+            return
+        workers = [self._first] if self._is_resting else self._all()
         is_busy = min(worker.load for worker in workers) >= BUSY <= idle
-        if is_busy and len(workers) < self._processes_max and not self._is_growing:
-            self._is_growing = True
+        if is_busy and self._is_resting and self._others:
+            self._is_resting = False
+            self.send_message({"op": "share"})
+        elif is_busy and len(workers) < self._processes_max:
+            self._is_resting = False
+            self._is_changing = True
             tasks.create_task(self._run_another(tasks), name="data-plane-other")
+        elif self._first.load < QUIET and self._is_sharing and not self._is_resting:
+            self._is_changing = True
+            tasks.create_task(self._rest(), name="data-plane-rest")
+
+    async def _rest(self) -> None:
+        try:
+            for worker in self._others:
+                worker.send_message({"op": "rest"})
+            await self.sync()
+            self._is_resting = True
+            if self._first is not None:
+                self._first.send_message({"op": "serve_alone"})
+        finally:
+            self._is_changing = False
 
     async def _run_another(self, tasks: TaskGroup) -> None:
         try:
@@ -256,10 +282,11 @@ class Workers:
         except OSError as err:
             return log.warning("cannot start an additional data plane process", extra={"cause": str(err)})
         finally:
-            self._is_growing = False
+            self._is_changing = False
         for message in self._shared.values():
             worker.send_message(message)
         self._others.append(worker)
+        self._adapt(tasks)  # the load may have ended meanwhile, and an idle worker does not report again
         await self._listen(worker, tasks)
         if not self._is_stopping:
             self._others.remove(worker)
