@@ -181,8 +181,7 @@ async def serve(args: argparse.Namespace) -> None:
         machine = with_capacity(read_machine(args.root_dir), args.capacity)
         network = PodNetwork(shared.runtime, args.root_dir.absolute() / "addresses") if args.shared_runtime else None
         reporter = NodeReporter(shared.client, shared.runtime, identity, machine, network=network)
-        if not ptrace_mode.is_requested():  # tracers enforce policies without the kernel's packet filter
-            reporter.find_policy_obstacle = bridges.find_obstacle
+        reporter.find_policy_obstacle = find_policy_obstacle
         provisioner = Provisioner(shared.client, shared.recorder, args.node_name, args.root_dir.absolute() / "claims")
         components = read_records(args.components) if args.components else []
         kubelet = Kubelet(shared, reporter, provisioner, settings, components)
@@ -252,6 +251,11 @@ def _install_isolation() -> NodeMounts:
         return KernelMounts()
     ptrace_mode.enter()
     return EmulatedMounts()
+
+
+def find_policy_obstacle() -> str:
+    """Return why this node cannot enforce NetworkPolicies, or "". With ptrace, that takes no kernel module."""
+    return "" if ptrace_mode.is_requested() else bridges.find_obstacle()
 
 
 def prepare(root: Path) -> None:

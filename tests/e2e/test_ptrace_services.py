@@ -321,6 +321,22 @@ def test_a_policy_holds_on_every_path_and_cuts_open_connections(host):
     until(lambda: host.ask("remote", "tcp:web:8080")[0].startswith("web"))
 
 
+def test_a_new_pod_waits_for_its_policy_while_the_proxy_is_stopped(host):
+    (row,) = (row for row in host.ctl("status").splitlines() if row.startswith("proxy "))
+    os.kill(proxy := int(row.split()[2]), signal.SIGSTOP)
+    try:
+        spec = {"podSelector": {"matchLabels": {"app": "jailed"}}, "policyTypes": ["Egress"]}
+        host.create("NetworkPolicy", "jail", spec, "networking.k8s.io/v1")
+        command = ["python3", "-c", CLIENT, f"tcp:{host.ip['web']}:80"]
+        host.create_pod("jailed", "node", spec={"restartPolicy": "Never"}, command=command)
+        until(lambda: "pod/jailed" in host.kubectl("get", "events", "--field-selector=reason=WaitingForNetworkPolicy"))
+    finally:
+        os.kill(proxy, signal.SIGCONT)
+    until(lambda: host.field("pod/jailed", ".status.phase") == "Succeeded")
+    assert host.kubectl("logs", "jailed").startswith("failed")
+    host.kubectl("delete", "networkpolicy/jail", "pod/jailed")
+
+
 def test_services_come_back_after_a_crash_of_the_proxy(host):
     (row,) = (row for row in host.ctl("status").splitlines() if row.startswith("proxy "))
     os.kill(int(row.split()[2]), signal.SIGKILL)

@@ -9,9 +9,18 @@ import pytest
 from support.clocks import run_in_virtual_time
 
 from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
-from knarr.control.kubelet.main import _wait_for_runtime, add_arguments, prepare, read_dns
-from knarr.linux import resolver
+from knarr.control.kubelet.main import _wait_for_runtime, add_arguments, find_policy_obstacle, prepare, read_dns
+from knarr.linux import bridges, ptrace_mode, resolver
 from knarr.protos.cri import runtime_pb2 as cri
+
+
+@pytest.mark.parametrize(("is_ptrace", "expected"), [(False, "no br_netfilter"), (True, "")])
+def test_only_a_node_with_namespaces_needs_a_kernel_module_for_policies(
+    monkeypatch: pytest.MonkeyPatch, is_ptrace: bool, expected: str
+) -> None:
+    monkeypatch.setattr(bridges, "find_obstacle", lambda: "no br_netfilter")
+    monkeypatch.setattr(ptrace_mode, "is_requested", lambda: is_ptrace)
+    assert find_policy_obstacle() == expected
 
 
 def test_pods_directories_are_for_root_only(tmp_path: Path) -> None:
