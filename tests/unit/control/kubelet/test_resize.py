@@ -112,6 +112,8 @@ async def test_the_runtime_gets_the_new_limits_unless_the_memory_is_in_use() -> 
     calls: list[Any] = []
 
     async def call(name: str, request: Any) -> Any:
+        if name == "ContainerStatus":  # for the runtime's warnings
+            return cri.ContainerStatusResponse()
         calls.append(request)
         response = cri.ContainerStatsResponse()
         response.stats.memory.working_set_bytes.value = 100 << 20
