@@ -40,6 +40,7 @@ def calls_after_deletion(pod, state, sandbox, container, tmp_path):
         now = asyncio.get_running_loop().time
         services = MagicMock(now=now, node=node, runtime_name="knarr", dead=ContainerGCPolicy())
         services.runtime.observe = observe
+        services.policy_gate = None
         services.runtime.call = call
         services.client = AsyncMock(update_status=AsyncMock(side_effect=lambda changed: changed))
         worker = PodWorker(services, "u1")
