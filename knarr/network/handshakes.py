@@ -22,6 +22,7 @@ from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 from knarr.linux import conntrack
+from knarr.linux.constants import IP_HDRINCL
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError
 from knarr.network.datagrams import make_room_for_bursts
 
@@ -62,7 +63,7 @@ class HandshakeGate:
         with ExitStack() as on_error:
             kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
             self.socket = on_error.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_TCP))
-            self.socket.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
+            self.socket.setsockopt(socket.IPPROTO_IP, IP_HDRINCL, 1)
             _attach_filter(self.socket, self._lowest_port)
             make_room_for_bursts(self.socket)
             self._conntrack = Netlink(NETLINK_NETFILTER)
