@@ -337,7 +337,7 @@ def test_an_init_reaps_zombies_and_forwards_signals(node: Any) -> None:
     node.container("run", "-d", "--init", "--name", "box", *B, "sh", "-c", script)
     while "ready" not in node.container("logs", "box"):
         pass
-    assert node.container("exec", "box", "busybox", "cat", "/proc/1/cmdline").startswith("init\0--\0busybox")
+    assert node.container("exec", "box", "busybox", "cat", "/proc/1/cmdline").startswith("docker-init\0--\0busybox")
     states = ("exec", "box", "busybox", "ps", "-o", "stat,args")
     until(lambda: not re.search("^Z", node.container(*states), re.M))
     node.container("stop", "box")
