@@ -20,8 +20,14 @@ UPGRADED = "error: knarr was upgraded or removed while this process was running"
 
 def make_all_lazy() -> None:
     """From now on, treat every import at the top of a file as a ``lazy import``."""
-    sys.set_lazy_imports_filter(lambda importer, _module, _names: not (importer or "").endswith(REGISTERING))
+    sys.set_lazy_imports_filter(_may_be_lazy)
     sys.set_lazy_imports("all")
+
+
+def _may_be_lazy(importer: str | None, module: str, names: tuple[str, ...] | None) -> bool:
+    package, _, name = module.rpartition(".")
+    # A package may export a function of its module of the same name. Loading that module later would replace it.
+    return not (importer or "").endswith(REGISTERING) and not (package == importer and name in (names or ()))
 
 
 def make_own_eager() -> None:

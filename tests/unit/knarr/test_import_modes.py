@@ -100,3 +100,14 @@ runpy.run_path(sys.argv[1], run_name="__main__")
         program, os.path.realpath(f"{packages.DIRECTORY}/cri_runtime/{package}")
     ).stdout.partition(" ")
     assert int(count) > 30 and "knarr" not in pending
+
+
+def test_a_function_with_the_name_of_its_module_stays_a_function():
+    program = """
+from knarr.installation.imports import make_all_lazy
+make_all_lazy()
+import knarr.cri_runtime.cgroups
+__import__("knarr.cri_runtime.cgroups.detect")
+print(callable(knarr.cri_runtime.cgroups.detect))
+"""
+    assert python(program).stdout == "True\n"
