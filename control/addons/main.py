@@ -15,6 +15,7 @@ from knarr.control.addons.unsupported_fields import report_unsupported_fields
 from knarr.control.apiserver.rest.connections import serving
 from knarr.control.client.flags import add_client_flags, client_of, client_tls
 from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.devices.runtime_class import RuntimeClassController
 from knarr.control.controllers.main import run_controllers
 from knarr.control.controllers.network.gateway import GatewayController
 from knarr.control.controllers.network.ingress import IngressController
@@ -56,6 +57,7 @@ async def serve(args: argparse.Namespace) -> None:
             NodeIPAMController(env, args.cluster_cidr),
             ProxyAccessController(env),
             PublishedListsController(env),
+            RuntimeClassController(env),
             ServingApprover(env),
         ]
         async with (

@@ -20,6 +20,7 @@ from knarr.control.controllers.cleanup.stale_disruptions import StaleDisruptionC
 from knarr.control.controllers.cleanup.storage_migration import MigrationController
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
+from knarr.control.controllers.devices.runtime_class import RuntimeClassController
 from knarr.control.controllers.jobs.cronjob import CronJobController
 from knarr.control.controllers.jobs.job import JobController, OrphanedPodController
 from knarr.control.controllers.network.endpoints import EndpointsController
@@ -117,6 +118,7 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         IngressController(env),
         GatewayController(env),
         PortabilityController(env),
+        RuntimeClassController(env),
         NodeController(env, args.node_monitor_grace_period, args.pod_eviction_timeout),
         *([AccountController(env, args.root_ca_file.read_text())] if args.root_ca_file else []),
         *([CertificateController(env, *_ca_files(args))] if args.cluster_signing_key_file else []),

@@ -10,10 +10,11 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import NVIDIA_PRESENT
 from knarr.control.api.codec import to_json
 from knarr.control.api.pods import resources
 from knarr.control.api.storage import claims
-from knarr.control.insight import placement_rules, remedies
+from knarr.control.insight import gpus, placement_rules, remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import (
     Step,
@@ -193,6 +194,8 @@ class Placement:
         name = reason.removeprefix("Insufficient ")
         if name == reason:
             return f"already has {count(len(info.pods), 'pod')}, which is its limit."
+        if name in gpus.RESOURCES:
+            return gpus.describe_shortage(name, self.record.requests[name], info)
         allocatable = info.allocatable.get(name, 0)
         used = info.requested.get(name, 0)
         requested = amount(name, self.record.requests[name])
@@ -208,9 +211,11 @@ class Placement:
         """
         order = list(FILTERS.values())
 
-        def similarity(verdict: Verdict) -> tuple[bool, int]:
-            matches_affinity = not node_affinity(self.pod, self.record, self.infos[verdict.node])
-            return matches_affinity, order.index(verdict.refused_by)
+        def similarity(verdict: Verdict) -> tuple[bool, bool, int]:
+            info = self.infos[verdict.node]
+            matches_affinity = not node_affinity(self.pod, self.record, info)
+            has_gpus = all(info.allocatable.get(name) for name in gpus.RESOURCES if self.record.requests.get(name))
+            return matches_affinity, has_gpus, order.index(verdict.refused_by)
 
         verdict = max(self.decision.verdicts, key=similarity)
         info = self.infos[verdict.node]
@@ -266,10 +271,15 @@ class Placement:
             yield remedies.patch(pod, cluster, {"tolerations": tolerations}, "tolerate the taint")
             yield f"ctl taint node {info.name} {key}-", "or remove the taint for all pods"
         elif filter_ == "NodeAffinity":
-            if missing and not any(label.partition("=")[0] in info.labels for label in missing):
+            if f"{NVIDIA_PRESENT}=true" in missing:
+                yield gpus.DOCTOR
+            elif missing and not any(label.partition("=")[0] in info.labels for label in missing):
                 yield f"ctl label node {info.name} {' '.join(missing)}", "add the label, if it applies to the node"
             yield "ctl get nodes --show-labels", "compare the labels with the pod's requirements"
         elif filter_ == "NodeResourcesFit":
+            for name in gpus.RESOURCES:
+                if f"Insufficient {name}" in reasons:
+                    yield from gpus.steps(pod, name, self.record.requests[name], info, cluster)
             yield from self._reduce_requests(reasons, info)
             yield f"ctl describe node/{info.name}", "show what its pods have reserved; only requests count"
         elif filter_ in ("NodePorts", "InterPodAffinity", "PodTopologySpread"):

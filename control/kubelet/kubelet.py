@@ -55,6 +55,7 @@ class Kubelet:
         reporter.pressures = lambda: self.housekeeper.pressures
         if services.device_plugins is not None:
             reporter.devices = services.device_plugins.counts
+            reporter.label_changes = services.device_plugins.gpus.label_changes
         if services.mounter is not None:
             reporter.on_registered = services.mounter.plugins.publish_soon
         manifest_path = Path(settings.static_pods) if settings.static_pods else None
@@ -81,6 +82,7 @@ class Kubelet:
                 tasks.create_task(self.services.mounter.in_use.run(), name="volumes-in-use")
             if self.services.device_plugins is not None:
                 tasks.create_task(self.services.device_plugins.run(self.reporter.wake), name="device-plugins")
+                tasks.create_task(self.services.device_plugins.gpus.run(self.reporter.wake), name="gpus")
             tasks.create_task(self.provisioner.run(), name="provisioner")
             tasks.create_task(service_informer.run(), name="informer-services")
             # Before pods start: a container gets environment variables for the services that exist at its start.

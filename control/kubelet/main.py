@@ -40,6 +40,7 @@ from knarr.control.kubelet.decisions.dns import DNS, parse_resolv_conf
 from knarr.control.kubelet.decisions.hugepages import limits_hugepages
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
 from knarr.control.kubelet.devices.dra import Devices
+from knarr.control.kubelet.devices.host_gpus import GpuOffer
 from knarr.control.kubelet.kubelet import Kubelet
 from knarr.control.kubelet.node.apiservers import follow
 from knarr.control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
@@ -101,6 +102,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--wireguard-key", type=Path, metavar="FILE", help="private key of this host; its public key is published")
     add("--wireguard-port", type=int, default=51820, metavar="PORT", help="UDP port at which the proxy uses this key")
     add("--max-pods", type=int, default=PODS_MAX, help="maximum number of pods on this node")
+    add(
+        "--gpu-shares",
+        type=int,
+        default=0,
+        metavar="N",
+        help="offer each GPU of this host to N pods, which needs knarr's runtime; default: only plugins offer GPUs",
+    )
     add("--runtime-endpoint", default="unix:///run/knarr/cri.sock", help="socket of the CRI runtime")
     add(
         "--shared-runtime",
@@ -320,6 +328,9 @@ async def services(
             peers = PeerImages(client, runtime, args.node_name, client_tls(args))
             records = PullRecords(root / "pulled-images")
             is_pinned = functools.partial(is_built_by_test, client)
+            devices = Devices(client, plugins, root / "pods")
+            gpus = GpuOffer(root / "gpus.json", args.gpu_shares)
+            await gpus.search()
             pod_services = Services(
                 client=client,
                 runtime=runtime,
@@ -330,8 +341,8 @@ async def services(
                 recorder=EventRecorder(client, "kubelet", args.node_name),
                 http=http,
                 mounter=Mounter(client, args.node_name, plugins, root / "pods", stages),
-                devices=Devices(client, plugins, root / "pods"),
-                device_plugins=DevicePlugins(root / "device-plugins", root / "pods"),
+                devices=devices,
+                device_plugins=DevicePlugins(root / "device-plugins", root / "pods", gpus, devices.active_drivers),
                 policy_gate=gate,
                 cpu_weights=CpuWeights(cgroup_root, hierarchies()) if node.manages_cgroups else None,
                 service_list=informer.list,

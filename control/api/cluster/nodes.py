@@ -24,6 +24,8 @@ ROOTLESS = "knarr.dev/rootless"
 """The label of a rootless node. Its host cannot route pod traffic, so other nodes reach its pods through a tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 """Label of the nodes on control plane hosts, as with kubeadm."""
+NVIDIA_PRESENT = "nvidia.com/gpu.present"
+"""The label of a node that has an NVIDIA GPU, as NVIDIA's GPU Operator sets it."""
 
 HOLLOW = "knarr.dev/hollow"
 """Label and taint of nodes that run no containers (``control/hollow``)."""

@@ -1,1 +1,1 @@
-"""The ResourceClaim controller, for dynamic resource allocation."""
+"""The controllers for devices: ResourceClaims, and the RuntimeClass for NVIDIA's GPUs."""

@@ -1,1 +1,1 @@
-"""The devices of pods, from device plugins and DRA drivers."""
+"""The devices of pods, from device plugins, DRA drivers and the host's GPUs."""

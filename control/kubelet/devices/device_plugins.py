@@ -1,13 +1,14 @@
 """The device plugin manager. A plugin registers a resource such as ``nvidia.com/gpu``, and lists and allocates devices.
 
 Crash-only: a record in the pod's directory lists the devices of its containers. On startup the kubelet removes the
-plugins' sockets, which makes them register again. Source: Kubernetes' page "Device Plugins".
+plugins' sockets, which makes them register again. GPUs without a plugin (``host_gpus.py``) have the same records.
+Source: Kubernetes' page "Device Plugins".
 """
 
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.pods.resources import amounts
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.decisions.restart import is_sidecar
+from knarr.control.kubelet.devices.host_gpus import GpuOffer, spread
 from knarr.control.kubelet.storage.records import read_record, write_record
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
@@ -37,6 +39,8 @@ log = logging.getLogger(__name__)
 VERSION = "v1beta1"
 RECORD = "devices.json"
 """The file in a pod's directory that stores its allocated device IDs and the device plugins' responses."""
+BUILT_IN = "builtIn"
+"""The key in a record that is true for GPUs that the node has allocated without a plugin."""
 CALL_S = 30.0
 NO_PINGS = (("grpc.keepalive_time_ms", 2**31 - 1),)
 """gRPC options that disable keepalive pings, because device plugins disconnect clients that ping."""
@@ -55,10 +59,13 @@ class Plugin:
 class DevicePlugins(RegistrationServicer):
     """Registers device plugins, and allocates their devices to containers.
 
-    ``socket_dir`` contains the plugins' sockets, and ``pods`` contains the per-pod directories.
+    ``socket_dir`` contains the plugins' sockets, and ``pods`` contains the per-pod directories. ``drivers`` returns
+    the names of the active DRA drivers.
     """
 
-    def __init__(self, socket_dir: Path, pods: Path) -> None:
+    def __init__(self, socket_dir: Path, pods: Path, gpus: GpuOffer, drivers: Callable[[], Iterable[str]]) -> None:
+        self.gpus = gpus
+        self._drivers = drivers
         self._socket_dir = socket_dir
         self._pods = pods
         self.plugins: dict[str, Plugin] = {}
@@ -72,7 +79,18 @@ class DevicePlugins(RegistrationServicer):
     def counts(self) -> dict[str, tuple[int, int]]:
         """Return the total and healthy device counts for each resource."""
         connected = {name: (plugin.count, len(plugin.healthy)) for name, plugin in self.plugins.items()}
-        return dict.fromkeys(self._resources, (0, 0)) | connected
+        if self.gpus.resources:
+            self.gpus.note_managers(self._managers())
+        return dict.fromkeys(self._resources, (0, 0)) | self.gpus.counts() | connected
+
+    def _managers(self) -> Iterator[str]:
+        """Yield the plugins' resources and the DRA drivers that are connected, or whose devices a pod still has."""
+        yield from self.plugins
+        yield from self._drivers()
+        for path in self._pods.glob(f"*/{RECORD}"):
+            for resource, held in read_record(path).items():
+                if not all(allocation.get(BUILT_IN) for allocation in held.values()):
+                    yield resource
 
     # -- registration --------------------------------------------------------------------------------------------
 
@@ -134,7 +152,7 @@ class DevicePlugins(RegistrationServicer):
         """Allocate a container's devices and return what they add to its config. Raises ConfigError, OSError."""
         added = cri.ContainerConfig()
         for resource, count in amounts(spec.resources.limits).items():
-            if count > 0 and resource in self._resources:
+            if count > 0 and (resource in self._resources or resource in self.gpus.resources):
                 try:
                     async with self._lock:
                         _add(added, await self._allocate(pod, spec.name, resource, count))
@@ -144,26 +162,44 @@ class DevicePlugins(RegistrationServicer):
 
     async def _allocate(self, pod: core.Pod, container: str, resource: str, count: int) -> pb.ContainerAllocateResponse:
         """Allocate devices to a container. A restarted container keeps its devices if they are all still healthy."""
-        if (plugin := self.plugins.get(resource)) is None:
-            raise ConfigError(f"the device plugin of {resource} is not running on this node")
+        plugin = self.plugins.get(resource)
+        healthy = self.gpus.ids(resource) if plugin is None else plugin.healthy
         record = self._pods / pod.metadata.uid / RECORD
         content = read_record(record)
         held = content.setdefault(resource, {})
-        if container not in held or not {*held[container]["ids"]} <= {*plugin.healthy}:
+        is_kept = container in held and {*held[container]["ids"]} <= {*healthy}
+        if plugin is None and not (is_kept and held[container].get(BUILT_IN)):
+            self._require_own_gpus(resource)
+        if not is_kept:
             others = (read_record(path).get(resource, {}) for path in self._pods.glob(f"*/{RECORD}") if path != record)
-            reused, free = available(pod, container, plugin.healthy, held, others)
+            reused, free = available(pod, container, healthy, held, others)
             if len(reused) + len(free) < count:
                 raise ConfigError(f"{resource}: {count} requested, but {len(reused) + len(free)} free and healthy")
-            ids = await _choose(plugin, reused, free, count)
-            request = pb.AllocateRequest(container_requests=[pb.ContainerAllocateRequest(devices_ids=ids)])
-            if not (responses := (await plugin.stub.Allocate(request, timeout=CALL_S)).container_responses):
-                raise ConfigError(f"device plugin of {resource}: it returned no response for the container")
-            held[container] = {"ids": ids, "answer": responses[0].SerializeToString().hex()}
+            if plugin is None:
+                ids = [*reused, *spread(free)][:count]
+                response = self.gpus.response(resource, ids)
+            else:
+                ids = await _choose(plugin, reused, free, count)
+                request = pb.AllocateRequest(container_requests=[pb.ContainerAllocateRequest(devices_ids=ids)])
+                if not (responses := (await plugin.stub.Allocate(request, timeout=CALL_S)).container_responses):
+                    raise ConfigError(f"device plugin of {resource}: it returned no response for the container")
+                response = responses[0]
+            held[container] = {"ids": ids, "answer": response.SerializeToString().hex(), BUILT_IN: plugin is None}
             write_record(record, content)
-        if plugin.options.pre_start_required:
+        if plugin is not None and plugin.options.pre_start_required and not held[container].get(BUILT_IN):
             starting = pb.PreStartContainerRequest(devices_ids=held[container]["ids"])
             await plugin.stub.PreStartContainer(starting, timeout=CALL_S)
         return pb.ContainerAllocateResponse.FromString(bytes.fromhex(held[container]["answer"]))
+
+    def _require_own_gpus(self, resource: str) -> None:
+        """Raise ConfigError unless the node offers GPUs of this resource by itself."""
+        if self.counts()[resource] != (0, 0):
+            return
+        if resource in self.gpus.resources and not self.gpus.resources[resource]:
+            raise ConfigError(f"this node has no usable {resource}: run 'ctl doctor' on its host")
+        if resource not in self._resources:
+            raise ConfigError(f"a DRA driver, or a plugin for another resource, manages {resource} on this node")
+        raise ConfigError(f"the device plugin of {resource} is not running on this node")
 
     async def release(self, uid: str) -> None:
         """Free a pod's devices after its containers have stopped. Raises OSError."""

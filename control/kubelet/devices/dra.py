@@ -53,6 +53,11 @@ class Devices:
             known = await self._ensure_prepared(pod)
         return cdi_ids(spec, known)
 
+    def active_drivers(self) -> set[str]:
+        """Return the names of the drivers that are registered, or whose devices a pod still has. Raises OSError."""
+        claims = (claim for path in self._pods.glob(f"*/{RECORD}") for claim in read_record(path).values())
+        return {*self._plugins.device_drivers, *(driver for claim in claims for driver in claim["drivers"])}
+
     async def _ensure_prepared(self, pod: core.Pod) -> Mapping[str, Any]:
         """Prepare the pod's resource claims if that has not been done yet, and return the results by claim name."""
         if (known := self._ready.get(pod.metadata.uid)) is not None:

@@ -293,6 +293,8 @@ class NodeReporter:
         """A callback that returns the node's active pressure conditions."""
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
         """A callback that returns the total and healthy device counts for each device plugin resource."""
+        self.label_changes: Callable[[core.Node], Mapping[str, str | None]] = lambda node: {}
+        """A callback that returns the labels to set on the Node. The value None removes a label."""
         self.find_policy_obstacle: Callable[[], str] = str
         """A callback that returns why the host cannot enforce NetworkPolicies, or an empty string if it can."""
         self.on_registered: Callable[[], None] = lambda: None
@@ -354,6 +356,8 @@ class NodeReporter:
         if (obstacle := self.find_policy_obstacle()) != self.node.metadata.annotations.get(POLICY_OBSTACLE, ""):
             patch = {"metadata": {"annotations": {POLICY_OBSTACLE: obstacle or None}}}
             self.node = await self.client.patch(core.Node, self.identity.name, patch)
+        if labels := self.label_changes(self.node):
+            self.node = await self.client.patch(core.Node, self.identity.name, {"metadata": {"labels": labels}})
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now = self.now()

@@ -112,6 +112,7 @@ CHECKS = (
     _check("network-outside", "network.port_forwarding"),
     _check("network-resolver", "network.name_servers", is_quick=True),
     _check("network-proxy", "network.proxies", is_quick=True),
+    _check("gpu-devices", "gpus.devices"),
     _check("other-engines", "other_tools.engines"),
     _check("other-clusters", "other_tools.clusters"),
     _check("other-cni", "other_tools.cni"),

@@ -43,6 +43,8 @@ class Finding(NamedTuple):
     """False if the check had to guess. Such an error does not keep ``ctl up`` from trying."""
     concerns_ptrace: bool = False
     """Whether the problem remains with ptrace, although the check is otherwise about what namespaces need."""
+    is_prominent: bool = False
+    """Whether a terminal shows the finding without ``--verbose``, although it needs no action."""
 
 
 class Check(NamedTuple):

@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 
 from knarr.ctl.lib.printing.table import render
-from knarr.ctl.local.doctor.finding import Level, Result
+from knarr.ctl.local.doctor.finding import Finding, Level, Result
 
 
 def as_json(results: Sequence[Result]) -> str:
@@ -36,9 +36,9 @@ def as_text(results: Sequence[Result]) -> str:
 def as_list(results: Sequence[Result], is_verbose: bool) -> str:
     """Format the findings for a terminal, each with its fix. The worst come last, where they do not scroll away.
 
-    Unless ``is_verbose`` is set, only problems and notes that have a fix are listed.
+    Unless ``is_verbose`` is set, only problems, notes that have a fix, and prominent findings are listed.
     """
-    shown = [item for item in results if is_verbose or item.finding.remedy or item.finding.level >= Level.WARNING]
+    shown = [item for item in results if is_verbose or _deserves_attention(item.finding)]
     lines = []
     for check, finding in sorted(shown, key=lambda result: result.finding.level):
         lines.append(f"{finding.level!s}: {check}: {finding.text}")
@@ -48,6 +48,10 @@ def as_list(results: Sequence[Result], is_verbose: bool) -> str:
     if len(shown) < len(results):
         lines.append(f"To see all {len(results)} results, add --verbose.")
     return "\n".join(lines)
+
+
+def _deserves_attention(finding: Finding) -> bool:
+    return bool(finding.remedy) or finding.is_prominent or finding.level >= Level.WARNING
 
 
 def verdict(results: Sequence[Result]) -> str:

@@ -16,7 +16,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
 from knarr.ctl.local.state.local_https import dev_ports
 from knarr.ctl.local.state.location import read_location
-from knarr.ctl.local.state.nodes import Node, nodes, own_files
+from knarr.ctl.local.state.nodes import Node, gpu_shares_of, nodes, own_files
 from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux.host_access import is_localhost_exported
@@ -273,6 +273,7 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         f"--client-ca-file={tls.ca}",
         f"--cluster-dns={settings.cluster_dns}",
         f"--pod-cidr={node.pod_cidr}",
+        f"--gpu-shares={gpu_shares_of(settings, node)}",
         "--shared-machine",
         *_address_table(cluster),
     ]

@@ -13,6 +13,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.ranges import address_in
 from knarr.ctl.local.state.settings import Settings
 from knarr.network.loopback.cluster import gateway_on_host
+lazy from knarr.control.api.cluster.nodes import CONTROL_PLANE
 
 NODE_ADDRESS = 254
 """The last octet of a simulated node's own IP address within its pod CIDR."""
@@ -102,6 +103,17 @@ def _additional_node(settings: Settings, number: int) -> Node:
         directory=str(number) if chosen_name else default_name,  # a long name may not fit into the path of a socket
         uses_ptrace=settings.uses_ptrace,
     )
+
+
+def gpu_shares_of(settings: Settings, node: Node) -> int:
+    """Return how many pods of ``node`` may share each GPU, or 0 if the node must not offer the host's GPUs.
+
+    Only one node offers them, or else pods on different nodes would get the same GPU. It is the first node without the
+    taint of a control plane. An external runtime cannot resolve the names of the GPUs that knarr has discovered.
+    """
+    numbers = range(1, settings.nodes + 1)
+    workers = (n for n in numbers if all(key != CONTROL_PLANE for key, _ in settings.spec_of(n).taints))
+    return settings.gpu_shares if node.number == next(workers, None) and not settings.runtime else 0
 
 
 def own_files(layout: Layout, settings: Settings, node: Node) -> NodeFiles:

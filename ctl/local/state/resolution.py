@@ -19,7 +19,7 @@ from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.node_specs import check_node_name, spec_of
 from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
-from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
+from knarr.ctl.local.state.settings import GPU_SHARES_MAX, GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux import ptrace_mode, resolver
 from knarr.linux.port_holder import servers
@@ -252,6 +252,12 @@ def check(settings: Settings) -> Settings:
     if not 1 <= settings.nodes <= NODES_MAX:
         raise LocalClusterError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
     topology.check(settings)
+    if not 0 <= settings.gpu_shares <= GPU_SHARES_MAX:
+        raise LocalClusterError(f"--gpu-shares {settings.gpu_shares} is out of range: 0 to {GPU_SHARES_MAX}")
+    if settings.gpu_shares > 1 and settings.runtime:
+        raise LocalClusterError(
+            "--gpu-shares is for the built-in runtime: with --runtime-endpoint, use a device plugin"
+        )
     if not 0 <= settings.hollow <= HOLLOW_MAX:
         raise LocalClusterError(f"--hollow {settings.hollow} is out of range: 0 to {HOLLOW_MAX}")
     if settings.hollow and not settings.is_founding_host:

@@ -57,6 +57,8 @@ NODES_MAX = 50
 """The largest number of nodes on one host."""
 HOLLOW_MAX = 1000
 """The largest number of hollow nodes."""
+GPU_SHARES_MAX = 1000
+"""The largest number of pods that may share a GPU."""
 
 NODE_PORT_CHOICES = ("all", "loopback")
 
@@ -116,6 +118,10 @@ class Settings:
         "Give each node its own directory tree for hostPath volumes, as kind does. By default, hostPath volumes "
         "refer to paths on this host.",
         to=(BACKUPS,),
+    )  # fmt: skip
+    gpu_shares: int = setting(
+        1, "--gpu-shares", "Number of pods that may share each GPU of this host; default 1, 0 to offer no GPU to pods.",
+        type=int, metavar="N", to=(BACKUPS,),
     )  # fmt: skip
     node_networks: bool = setting(
         False, "--node-networks",

@@ -43,6 +43,8 @@ ADDONS = (
     # Events for unsupported fields.
     rule("list watch", "", "persistentvolumeclaims persistentvolumes"),
     rule("list watch", "storage.k8s.io", "storageclasses"),
+    # The RuntimeClass nvidia.
+    rule("create", "node.k8s.io", "runtimeclasses"),
     # Pod CIDRs and metrics.
     rule("update", "", "nodes"),
     rule("get", "", "nodes/stats"),

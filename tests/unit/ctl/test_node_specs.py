@@ -15,6 +15,7 @@ from knarr.ctl.local.host.node_marks import update_marks
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
+from knarr.ctl.local.state.nodes import gpu_shares_of, nodes
 from knarr.ctl.local.state.resolution import check, resolve_settings
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
@@ -104,3 +105,16 @@ async def test_only_its_pods_use_the_memory_of_a_node_with_a_size(tmp_path: Path
 def test_a_test_cluster_refuses_the_keys_that_it_would_ignore(text: str) -> None:
     with pytest.raises(CtlError, match="takes only cpu, memory, label and taint"):
         _check_node_specs(Options(2, False, [text], ""))
+
+
+@pytest.mark.parametrize(
+    ("changes", "shares"),
+    [
+        ({}, [4, 0, 0]),
+        ({"node_specs": "1:taint=node-role.kubernetes.io/control-plane:NoSchedule 2:taint=gpu:NoSchedule"}, [0, 4, 0]),
+        ({"nodes": 1, "runtime": "unix:///run/containerd/containerd.sock"}, [0]),
+    ],
+)
+def test_only_one_node_of_a_host_offers_its_gpus(changes: dict[str, object], shares: list[int]) -> None:
+    settings = Settings(**{"node_name": "a", "node_ip": "192.0.2.2", "nodes": 3, "gpu_shares": 4} | changes)
+    assert [gpu_shares_of(settings, node) for node in nodes(settings)] == shares

@@ -20,6 +20,7 @@ from knarr.linux import compat, host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 from knarr.processes.child import Child
+lazy from knarr.containers.gpus import HostGpus, find_gpus
 lazy from knarr.ctl.local.host.rootless.namespaces import keeper_command, read_record
 lazy from knarr.ctl.local.host.systemd import is_installed, unit_name
 
@@ -33,6 +34,11 @@ PI = "a Raspberry Pi"
 
 class Platform(Kernel):
     """The platform that the cluster runs on."""
+
+    @cached_property
+    def gpus(self) -> HostGpus:
+        """The host's GPUs, and what their driver lacks."""
+        return find_gpus()
 
     @cached_property
     def places(self) -> list[str]:

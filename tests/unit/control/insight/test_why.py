@@ -71,6 +71,26 @@ def test_a_pending_pod_gets_a_reason_for_each_node(make_world: MakeView, node: C
     ]
 
 
+@pytest.mark.parametrize(
+    ("offered", "requested", "cause", "command"),
+    [
+        (0, 1, "Node n1 offers no GPU", "ctl doctor"),
+        (1, 2, "Node n2 has insufficient nvidia.com/gpu: the pod requests 2, and the node has only 1.", "ctl get pod"),
+        (1, 1, "and 0 of 1 is free. The rest is in use by default/other.", "ctl down && ctl up --gpu-shares=2"),
+    ],
+)
+def test_a_pod_waits_for_a_gpu(
+    make_world: MakeView, node: Callable[..., str], offered: int, requested: int, cause: str, command: str
+) -> None:
+    limits = ", resources: {limits: {nvidia.com/gpu: %d}, requests: {nvidia.com/gpu: %d}}"
+    nodes = node("n1") + "---" + node("n2").replace("memory:", f"nvidia.com/gpu: {offered}, memory:")
+    other = pod(container=limits % (1, 1), spec=", nodeName: n2").replace("web-1", "other")
+    world = make_world(nodes + other + pod(container=limits % (requested, requested)))
+    response = explain(world, "pods", "default/web-1")
+    assert cause in response.summary
+    assert response.next[0].command.startswith(command)
+
+
 def test_the_label_that_is_missing_is_named(make_world: MakeView, node: Callable[..., str]) -> None:
     text = node("n1", "disk: hdd") + pod(spec=", nodeSelector: {disk: ssd}")
     response = explain(make_world(text), "pods", "default/web-1")

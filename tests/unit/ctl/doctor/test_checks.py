@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from knarr.containers.gpus import NVIDIA, Gpu, HostGpus, Problem
 from knarr.control.kubelet.config import settings as housekeeping
 from knarr.cri_runtime.engine.networks.definition import Network
 from knarr.ctl.local.doctor import (
@@ -19,6 +20,7 @@ from knarr.ctl.local.doctor import (
     cluster,
     disk,
     environment,
+    gpus,
     host_platform,
     kernel,
     limits,
@@ -584,3 +586,13 @@ def test_what_only_namespaces_need_is_a_note_with_its_remedy_if_pods_use_ptrace(
     (check,) = (check for check in REPORTED if check.name == "disk-overlay")
     (found,) = check.run(facts_with(runs_pods_with_ptrace=has_ptrace, **disk_with(**disk)))
     assert found.level is level and "another disk" in found.remedy
+
+
+def test_a_terminal_shows_the_gpus_and_what_their_driver_lacks() -> None:
+    def shown(host: HostGpus) -> str:
+        return report.as_list(run_checks([Check("gpu", gpus.devices)], facts_with(gpus=host)), is_verbose=False)
+
+    host = HostGpus([Gpu(0, "GPU-5", "RTX", NVIDIA, "/dev/nvidia5")], [Problem(NVIDIA, "No uvm.", "Load it.")])
+    expected = ["ok: gpu: GPU 0: RTX (nvidia.com/gpu=GPU-5)", "warning: gpu: No uvm.", "  What to do: Load it."]
+    assert shown(host).splitlines()[:3] == expected
+    assert "gpu" not in shown(HostGpus())
