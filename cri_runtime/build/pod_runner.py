@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import in_thread, shielded
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
 from knarr.cri_runtime.build.mounts import MountSource
 from knarr.cri_runtime.build.runner import Output, RunError, RunResult, Shell
@@ -325,6 +326,7 @@ class _Run:
         parent = self._cgroups[self.id].rpartition("/")[0]
         if not self._runtime.cgroups.children(parent):
             self._runtime.cgroups.remove(parent)
+        await in_thread(SharedMemory(self._state.parent).remove, self._shared / "shm")
         await in_thread(remove_tree, self._state)
         await in_thread(remove_tree, self.home)
 

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Protocol
 
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.id_emulation import filters as id_filters
 from knarr.cri_runtime.linux.process import bounding_set
@@ -46,6 +47,8 @@ class Isolation(Protocol):
     """Whether a running container's files can be accessed through /proc/PID/root."""
     has_apparmor: bool
     """Whether containers can get AppArmor profiles, provided that the kernel has AppArmor."""
+    runs_hooks: bool
+    """Whether the hooks of CDI specs can run. They expect the container's root to be mounted."""
     user_namespace_refusal: str
     """The reason why pods cannot have user namespaces, or "" if the isolation allows them."""
     emulated_controllers: tuple[str, ...]
@@ -95,8 +98,11 @@ class Isolation(Protocol):
         ``has_contents``.
         """
 
-    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
-        """Mount an empty tmpfs at ``path``, or emulate one with an empty directory. ``options`` must include "mode"."""
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str], memory: SharedMemory | None = None) -> None:
+        """Mount an empty tmpfs at ``path``, or emulate one with an empty directory. ``options`` must include "mode".
+
+        An emulated tmpfs is in ``memory`` if that is given and has room, and otherwise on disk.
+        """
 
     def unmount(self, path: str) -> None:
         """Unmount a temporary file system on the node. Containers that have mounted it can still use it."""
@@ -115,7 +121,7 @@ class Isolation(Protocol):
 class _Namespaces:
     name = "namespaces"
     zygote = _RUNTIME / "shim"
-    shows_running_root = has_apparmor = True
+    shows_running_root = has_apparmor = runs_hooks = True
     user_namespace_refusal = ""
     emulated_controllers: tuple[str, ...] = ()
     is_permitted = staticmethod(may_isolate)
@@ -157,7 +163,7 @@ class _Namespaces:
     ) -> AbstractContextManager[int]:
         return mount_root(layout, binds, writable)
 
-    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str], memory: SharedMemory | None = None) -> None:
         mount("tmpfs", path, "tmpfs", flags, ",".join(f"{name}={value}" for name, value in options.items()))
 
     def unmount(self, path: str) -> None:
@@ -178,7 +184,7 @@ class _Namespaces:
 class _Ptrace:
     name = "ptrace"
     zygote = _RUNTIME / "ptrace_isolation"
-    shows_running_root = has_apparmor = False
+    shows_running_root = has_apparmor = runs_hooks = False
     user_namespace_refusal = NEEDS_NAMESPACES.format("a pod with its own users")
     emulated_controllers: tuple[str, ...] = ("pids",)
     check_container = staticmethod(ptrace_limits.check_container)
@@ -219,11 +225,9 @@ class _Ptrace:
     ) -> AbstractContextManager[int]:
         return staging.stage(layout, binds, path, has_contents, writable)
 
-    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str], memory: SharedMemory | None = None) -> None:
         remove_tree(Path(path))
-        Path(path).mkdir()
-        tmpfs.mark(path, flags, options)
-        Path(path).chmod(int(options["mode"], 8))
+        tmpfs.create(Path(path), flags, options, memory)
 
     def unmount(self, path: str) -> None:
         pass

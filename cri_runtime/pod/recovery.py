@@ -45,6 +45,7 @@ async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Conta
     for sandbox in list(runtime.sandboxes.values()):
         await _reconnect(runtime, sandboxes, containers, sandbox)
     await _discard_incomplete(runtime, containers, preserved)
+    sandboxes.discard_unused_shm()
     runtime.ancestors.discard_strays({container.record.cgroup for container in runtime.containers.values()})
     runtime.ancestors.sweep()
     live = {s.record.id for s in runtime.sandboxes.values() if s.record.ready}

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import in_thread, run_all, shielded
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.network.errors import HostPortTaken, NetworkError
 from knarr.cri_runtime.network.types import HostNetwork, PodIdentity
 from knarr.cri_runtime.pod import extensions, files, lifecycle, spec
@@ -36,7 +37,7 @@ lazy from knarr.containers.port_users import find_user
 
 log = logging.getLogger(__name__)
 
-HANDLERS: Collection[str] = ("", "knarr", "runc")
+HANDLERS: Collection[str] = ("", "knarr", "runc", "nvidia")
 """The accepted runtime handler names. "runc" is an alias so that RuntimeClasses from other clusters work."""
 SHM_BYTES = 64 << 20
 KILLED = 137
@@ -49,6 +50,7 @@ class Sandboxes:
     def __init__(self, runtime: RuntimeState, containers: Containers) -> None:
         self._runtime = runtime
         self._containers = containers
+        self._memory = SharedMemory(runtime.state / "pods")
         self._pool = SandboxPool(self._precreate, self._roll_back)
 
     async def aclose(self) -> None:
@@ -258,7 +260,7 @@ class Sandboxes:
     async def _stop_without_supervisor(self, sandbox: Sandbox) -> None:
         await self._stop(sandbox)
         # An ordinary stop must not do this, because after a reboot the recorded IDs belong to other objects.
-        isolation().remove_ipc_objects(self._runtime.sandbox_state(_shm_owner(sandbox)) / SHARED / SHM)
+        isolation().remove_ipc_objects(self._shm_of(sandbox))
 
     async def stop(self, name: str) -> None:
         """Kill a sandbox's containers, and release its network and namespaces. Unknown IDs are ignored."""
@@ -291,13 +293,18 @@ class Sandboxes:
         log.info("sandbox stopped", extra={"sandbox": record.id[:13]})
 
     async def _discard_shm(self, sandbox: Sandbox) -> None:
-        """Delete the /dev/shm of a stopped sandbox once no pod uses it. Without namespaces, its files are on disk."""
-        owner = _shm_owner(sandbox)
-        shm = self._runtime.sandbox_state(owner) / SHARED / SHM
-        if shm.exists() and all(
-            other.ended for other in self._runtime.sandboxes.values() if _shm_owner(other) == owner
-        ):
-            await in_thread(remove_tree, shm)
+        """Delete the /dev/shm of a stopped sandbox once no pod uses it. Without namespaces, it is not a mount."""
+        shm = self._shm_of(sandbox)
+        if (shm.exists() or self._memory.has(shm)) and shm not in self._shm_in_use():
+            await in_thread(self._memory.remove, shm)
+
+    def _shm_of(self, sandbox: Sandbox) -> Path:
+        config = sandbox.record.message
+        owner = extensions.trusted_annotation(config, config.annotations, extensions.IPC) or sandbox.record.id
+        return self._runtime.sandbox_state(owner) / SHARED / SHM
+
+    def _shm_in_use(self) -> set[Path]:
+        return {self._shm_of(sandbox) for sandbox in self._runtime.sandboxes.values() if not sandbox.ended}
 
     async def _stop_containers(self, sandbox: Sandbox) -> None:
         if sandbox.supervisor is not None:
@@ -382,12 +389,13 @@ class Sandboxes:
             await supervisor[0].kill_containers()
             await supervisor[0].quit()
         unmount(state)
+        if state / SHARED / SHM not in self._shm_in_use():
+            self._memory.remove(state / SHARED / SHM)
         remove_tree(state)
 
-
-def _shm_owner(sandbox: Sandbox) -> str:
-    config = sandbox.record.message
-    return extensions.trusted_annotation(config, config.annotations, extensions.IPC) or sandbox.record.id
+    def discard_unused_shm(self) -> None:
+        """Delete what pods and builds that are no longer running have left in the host's shared memory."""
+        self._memory.remove_all(kept=self._shm_in_use())
 
 
 def _abort_execs(sandbox: Sandbox) -> None:

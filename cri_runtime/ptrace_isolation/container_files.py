@@ -7,6 +7,7 @@ import stat
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from knarr.containers import shared_memory
 from knarr.cri_runtime.ptrace_isolation import interfaces, terminals, tmpfs
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, discard
@@ -109,7 +110,7 @@ def _system_mounts(spec: Spec, terminal: str) -> list[Mount]:
                 os.symlink(target, dev + b"/" + name.encode())
     devices = {name: f"/dev/{name}" for name in (*(node[0] for node in NODES), "ptmx", "pts")} | {"console": terminal}
     for name, kind, major, minor, *_ in spec["devices"]:
-        devices[name] = find_device(name, kind, os.makedev(major, minor))
+        devices[name] = find_device(spec, name, kind, os.makedev(major, minor))
     return [
         Mount(b"/proc", b"/proc", kind=PROC),
         *([Mount(b"/sys", b"/sys", kind=SHARED, is_readonly=True)] if os.path.isdir("/sys") else []),
@@ -124,10 +125,13 @@ def _system_mounts(spec: Spec, terminal: str) -> list[Mount]:
 
 
 def _bind(target: bytes, source: str, kind: str, is_readonly: bool, is_pinned: bool = False) -> Mount:
+    shared_memory.require_own(Path(source))
     mount = Mount(target, os.fsencode(source) if is_pinned else _real(source), kind=kind, is_readonly=is_readonly)
     mount.source = mount.upper
     mount.is_pinned = is_pinned
     mount.tmpfs = tmpfs.read_around(mount.source) if is_pinned else tmpfs.read(mount.source)
+    if mount.source == _real("/dev/shm"):  # the container shares the host's, which contains those of other containers
+        mount.shows = lambda name: not name.startswith(shared_memory.PREFIX.encode())
     return mount
 
 

@@ -33,6 +33,7 @@ def program(machine: str) -> bytes:
     rules = (
         *rules_for(table.WITH_PTRACE, bpf.TRACE),
         *_SOCKETS,
+        Rule(("fallocate",), bpf.TRACE),  # a tracer of 0.10 has no handler, and lets the call run
         Rule(("ioctl",), DENY, (equals(1, TIOCSTI),)),
         Rule((*table.HARMLESS.split(), *otherwise_harmless)),
     )

@@ -3,7 +3,9 @@
 import errno
 import os
 import socket
+from pathlib import Path
 
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import traced_pids
@@ -16,7 +18,7 @@ from knarr.cri_runtime.shim import reaper, spawn
 from knarr.cri_runtime.shim.container import Container
 from knarr.cri_runtime.shim.failures import Failure, Steps
 from knarr.cri_runtime.shim.loop import Loop
-from knarr.cri_runtime.shim.pod_setup import make_shm, name_of
+from knarr.cri_runtime.shim.pod_setup import name_of
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM, SPARE, Supervisor
 from knarr.linux import compat, procfs, real_owners
 from knarr.linux import constants as linux
@@ -79,8 +81,9 @@ class TracedSupervisor(Supervisor):
             os.mkdir(self.netns)
             self._site = addresses.reserve_site(self.netns)
         os.mkdir(f"{self._state}/{SHARED}")
-        make_shm(shm := f"{self._state}/{SHARED}/{SHM}", None)
-        tmpfs.mark(shm, linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC, {"size": str(pod["shm_bytes"])})
+        flags = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
+        options = {"size": str(pod["shm_bytes"]), "mode": "1777"}
+        tmpfs.create(Path(self._state, SHARED, SHM), flags, options, SharedMemory(Path(self._state).parent))
         self._precreated = pod.get("ahead", False)
         if not self._precreated:
             self._apply_settings(pod, step)

@@ -2,10 +2,14 @@
 
 import errno
 import os
+import signal
 import stat
 import struct
+from collections.abc import Iterable
+from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
+from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Steps
@@ -21,7 +25,6 @@ WRITES = {
     **dict.fromkeys(("write", "writev", "sendfile"), (0, None)),
     **dict.fromkeys(("pwrite64", "pwritev", "pwritev2"), (0, 3)),
     **dict.fromkeys(("splice", "copy_file_range"), (2, None)),
-    "fallocate": (0, None),
 }
 """The system calls that take up space, with the positions of the arguments that are the descriptor and the offset."""
 
@@ -35,13 +38,41 @@ def check_write(paths: UnionPaths, thread: Thread, call: str, args: tuple[int, .
     if not (tmpfs and tmpfs.is_full and stat.S_ISREG(file.mode)):
         return
     tmpfs.measure()
-    if call == "fallocate":
-        extends = not args[1] & _FALLOC_FL_PUNCH_HOLE and args[2] + args[3] > file.st.st_blocks * 512
-    else:
-        details = procfs.status(thread.tid, f"fdinfo/{fd}")
-        offset = args[offset_index] if offset_index else int(details.get("pos", file.st.st_size))
-        extends = bool(int(details["flags"], 8) & os.O_APPEND) or offset >= file.st.st_size
+    details = procfs.status(thread.tid, f"fdinfo/{fd}")
+    offset = args[offset_index] if offset_index else int(details.get("pos", file.st.st_size))
+    extends = bool(int(details["flags"], 8) & os.O_APPEND) or offset >= file.st.st_size
     require(not (extends and tmpfs.is_full), errno.ENOSPC)
+
+
+def check_allocation(paths: UnionPaths, thread: Thread, fd: int, mode: int, offset: int, length: int, *_: int) -> None:
+    """Handle fallocate(2), with which programs find out whether a tmpfs has room before they map a file."""
+    try:
+        file = paths.descriptor(thread, fd & INT)
+    except OSError:
+        return
+    tmpfs = file.node.mount.tmpfs
+    if tmpfs and tmpfs.size_bytes and not mode & _FALLOC_FL_PUNCH_HOLE:
+        tmpfs.measure(is_urgent=length > tmpfs.size_bytes - tmpfs.used_bytes)
+        needed_bytes = max(0, min(length, offset + length - file.st.st_blocks * 512))
+        require(needed_bytes <= max(0, tmpfs.size_bytes - tmpfs.used_bytes), errno.ENOSPC)
+        tmpfs.used_bytes += needed_bytes
+
+
+def signal_overflow(tmpfs: Tmpfs, tids: Iterable[int]) -> None:
+    """Send SIGBUS to the processes that have overfilled a tmpfs through a mapping, as the kernel would have done.
+
+    The tracer does not see page faults, so it signals each process with a writable mapping of a file that has grown.
+    """
+    inodes, tmpfs.overflowing = {b"%d" % inode for inode in tmpfs.overflowing}, set()
+    for tid in tids:
+        with suppress(OSError, KeyError):  # the thread has exited
+            if int(procfs.status(tid)["Tgid"]) != tid:
+                continue
+            device = os.stat(tmpfs.directory).st_dev
+            expected = b"rw-s", b"%02x:%02x" % (os.major(device), os.minor(device))
+            with open(f"/proc/{tid}/maps", "rb") as maps:
+                if any((row[1], row[3]) == expected and row[4] in inodes for row in map(bytes.split, maps)):
+                    os.kill(tid, signal.SIGBUS)
 
 
 def report_usage(file: LayerFile, address: int) -> Steps:

@@ -30,7 +30,8 @@ class ContainerTracer(InjectingTracer):
         self, threads: Threads, paths: UnionPaths, listings: Listings, processes: TracedProcesses, cgroup: CgroupFiles
     ) -> None:
         calls = table.WITH_PTRACE | table.WITH_PROCESS_LIMIT | table.WHILE_DEBUGGING
-        super().__init__(threads, {name: call.handler for name, call in calls.items()})
+        handlers = {name: call.handler for name, call in calls.items()}
+        super().__init__(threads, handlers | {"fallocate": partial(space.check_allocation, paths)})
         self._cgroup = cgroup
         self._execs: set[int] = set()
         """The processes that have joined the container after its first one, and are still running."""
@@ -69,6 +70,8 @@ class ContainerTracer(InjectingTracer):
         for tmpfs in watched:
             if (tmpfs.due_at or 0) <= time.monotonic():
                 tmpfs.measure()
+            if tmpfs.overflowing:
+                space.signal_overflow(tmpfs, self._threads.traced)
         was_checking = self._stops_at_every_call
         # While a tmpfs is full, all threads stop at every system call, so that their writes can be refused.
         self._stops_at_every_call = any(tmpfs.is_full for tmpfs in watched)

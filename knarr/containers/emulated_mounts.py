@@ -5,12 +5,13 @@ subPath. It is a symbolic link to a path that contained no links when the kubele
 pin, but no other link, so a container gains nothing by replacing a part of that path.
 
 The kubelet keeps both in one directory for each pod. The name of that directory changes when the host reboots, because
-real mounts would not survive a reboot either.
+real mounts would not survive a reboot either. A tmpfs for /dev/shm can be a link instead (see ``shared_memory.py``).
 """
 
 import os
 from pathlib import Path
 
+from knarr.containers.shared_memory import SharedMemory
 from knarr.linux import owner_records
 lazy from knarr.linux.directories import remove_tree
 
@@ -40,3 +41,4 @@ def remove_emulated_mounts(pods: Path, kept: str = "") -> None:
     for directory in emulated_mounts_in(pods):
         if directory.name != kept:
             remove_tree(directory)
+    SharedMemory(pods).remove_all(kept=pods.glob(f"*/{DIRECTORY_PREFIX}*/volumes/*"))

@@ -4,6 +4,7 @@ import os
 import pty
 import subprocess
 import textwrap
+from pathlib import Path
 
 import pytest
 from support.rootless_host import USER, Computer
@@ -30,6 +31,9 @@ def attempt(action):
 
 
 class Host(Computer):
+    def _setup(self) -> str:
+        return f"{super()._setup()}\nmount -t tmpfs -o size=256m shm /dev/shm"
+
     def sh(self, script: str, *flags: str) -> str:
         return self.ctl(*RUN, "--rm", *flags, "box", "sh", "-c", f"exec 2>&1; {script}; true")
 
@@ -223,7 +227,21 @@ def test_a_walk_of_one_file_system_stays_out_of_mounts(host):
 
 def test_the_files_of_a_tmpfs_are_gone_after_the_exit(host):
     host.ctl(*RUN, "--name=keys", "--tmpfs=/keys", "box", "sh", "-c", "echo key-$((6 * 7)) | tee /keys/a /dev/shm/a")
-    command = ["find", host.home, "-name", "a", "-type", "f", "-exec", "grep", "-lx", "key-42", "{}", "+"]
+    command = [
+        "find",
+        host.home,
+        f"/proc/{host.pid}/root/dev/shm/",
+        "-name",
+        "a",
+        "-type",
+        "f",
+        "-exec",
+        "grep",
+        "-lx",
+        "key-42",
+        "{}",
+        "+",
+    ]
     until(lambda: not subprocess.run(command, capture_output=True, check=False).stdout)
     assert host.ctl("container", "start", "--attach", "keys") == "key-42\n"
 
@@ -252,6 +270,36 @@ def test_a_full_tmpfs_refuses_writes_until_there_is_space(host, flag):
             time.sleep(0.01)
     """
     assert host.python(program, flag) == f"ENOSPC {1 << 20} 0\n"
+
+
+def test_shared_memory_cannot_be_reserved_or_mapped_beyond_its_size(host):
+    program = """
+        import mmap
+        fd = os.open("/dev/shm/file", os.O_CREAT | os.O_RDWR)
+        print(*(attempt(lambda: os.posix_fallocate(fd, 0, size << 20)) for size in (9, 8, 8)))
+        if not os.fork():
+            os.ftruncate(fd, 64 << 20)
+            mapping = mmap.mmap(fd, 0)
+            for offset in range(0, len(mapping), 4096):
+                mapping[offset] = 1
+                time.sleep(0.001 if offset > 8 << 20 else 0)
+            os._exit(0)
+        print(os.WTERMSIG(os.wait()[1]) == signal.SIGBUS)
+    """
+    assert host.python(program, "--shm-size=8m") == "ENOSPC ok ok\nTrue\n"
+
+
+@pytest.mark.parametrize(("size", "is_in_memory"), [("64m", True), ("100m", True), ("1g", False)])
+def test_dev_shm_is_in_the_hosts_shared_memory_if_it_fits(host, size, is_in_memory):
+    shared = Path(f"/proc/{host.pid}/root/dev/shm")
+    host.ctl(*RUN, "--detach", "--name=loader", f"--shm-size={size}", "box", "sleep", "600")
+    try:
+        host.ctl("container", "exec", "loader", "touch", "/dev/shm/batch")
+        assert len([*shared.glob("knarr-shm-*/shm/batch")]) == (is_in_memory and host.isolation == "ptrace")
+        assert host.sh("ls /dev/shm", "--ipc=host") == ""
+    finally:
+        host.ctl("container", "rm", "--force", "loader")
+    until(lambda: not [*shared.glob("*/shm/batch")])
 
 
 def test_masked_paths_are_empty(host):

@@ -10,6 +10,7 @@ import stat
 from pathlib import Path
 
 from knarr.containers.emulated_mounts import DIRECTORY_PREFIX, PIN_SUFFIX, mark_tmpfs, remove_emulated_mounts
+from knarr.containers.shared_memory import SharedMemory
 from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.storage.atomic_writer import DATA, Ownership
 from knarr.control.kubelet.storage.subpaths import open_subpath
@@ -32,16 +33,28 @@ class EmulatedMounts:
         raise ConfigError(f"{feature} needs namespaces, but this node isolates containers with ptrace")
 
     def memory_directory(
-        self, pod_dir: Path, name: str, size_bytes: int, mode: int, ownership: Ownership, is_in_use: bool = False
+        self,
+        pod_dir: Path,
+        name: str,
+        size_bytes: int,
+        mode: int,
+        ownership: Ownership,
+        is_in_use: bool = False,
+        shm_bytes: int = 0,
     ) -> Path:
         path = pod_dir / self._name / "volumes" / name
+        memory = SharedMemory(pod_dir.parent)
+        if path.is_symlink() and not memory.has(path):  # another program has emptied the host's /dev/shm
+            path.unlink()
         if not path.exists():
-            incomplete = path.with_name(f".{name}")
-            incomplete.mkdir(parents=True, exist_ok=True)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            in_memory = memory.allocate(path, shm_bytes) if shm_bytes else None
+            incomplete = in_memory or path.with_name(f".{name}")
+            incomplete.mkdir(exist_ok=True)
             mark_tmpfs(incomplete, 0, size_bytes)
             ownership.apply(incomplete, mode)
-            incomplete.rename(path)
-        return path
+            path.symlink_to(in_memory) if in_memory else incomplete.rename(path)
+        return path.readlink() if path.is_symlink() else path
 
     def pin(self, pod_dir: Path, key: str, volume: str, path: str) -> Path:
         copy = pod_dir / self._name / "subpaths" / key
@@ -60,6 +73,8 @@ class EmulatedMounts:
 
     def release(self, pod_dir: Path) -> None:
         directory = pod_dir / self._name
+        for volume in directory.glob("volumes/*"):
+            SharedMemory(pod_dir.parent).remove(volume)
         remove_tree(directory)
         if directory.exists():
             raise OSError(errno.ENOTEMPTY, "cannot delete all files", str(directory))

@@ -28,11 +28,19 @@ class NodeMounts(Protocol):
         """Raise ConfigError if the node cannot mount the file systems that ``feature`` needs."""
 
     def memory_directory(
-        self, pod_dir: Path, name: str, size_bytes: int, mode: int, ownership: Ownership, is_in_use: bool = False
+        self,
+        pod_dir: Path,
+        name: str,
+        size_bytes: int,
+        mode: int,
+        ownership: Ownership,
+        is_in_use: bool = False,
+        shm_bytes: int = 0,
     ) -> Path:
         """Return the directory of a volume whose files are lost when it is released, creating it if necessary.
 
-        A size of 0 selects the default. ``is_in_use`` says that running containers may have mounted the volume.
+        A size of 0 selects the default. ``is_in_use`` says that running containers may have mounted the volume. If the
+        volume is a container's /dev/shm, ``shm_bytes`` is the space that it is expected to need.
         """
 
     def pin(self, pod_dir: Path, key: str, volume: str, path: str) -> Path:
@@ -56,7 +64,14 @@ class KernelMounts:
         pass
 
     def memory_directory(
-        self, pod_dir: Path, name: str, size_bytes: int, mode: int, ownership: Ownership, is_in_use: bool = False
+        self,
+        pod_dir: Path,
+        name: str,
+        size_bytes: int,
+        mode: int,
+        ownership: Ownership,
+        is_in_use: bool = False,
+        shm_bytes: int = 0,
     ) -> Path:
         path = pod_dir / "volumes" / name
         if is_mounted(path):

@@ -27,6 +27,7 @@ from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
+from knarr.cri_runtime.pod.extensions import NVIDIA_HANDLER
 from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
 from knarr.linux.layer_formats import layer_format
@@ -98,7 +99,8 @@ class Attempts:
 
     async def prepare(self, container: Container) -> None:
         """Prepare a stopped container to start, by creating a CRI container if needed and attaching its networks."""
-        if not container.is_prepared:
+        # A GPU's driver may have been updated since the CRI container was created.
+        if not container.is_prepared or container.host["DeviceRequests"] or container.host["Runtime"] == NVIDIA_HANDLER:
             await self._renew(container)
         await systemd.check_cgroups(self._runtime, container)
         container.is_prepared = False
@@ -110,6 +112,8 @@ class Attempts:
         layout = await self._runtime.find_layout(container.cri_id) if container.host["GroupAdd"] else None
         groups = _group_ids(container, layout.lower_dirs if layout else [])
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
+        if tmpfs.has_tmpfs(container):  # a link that is left from before a reboot must not be followed
+            await in_thread(tmpfs.discard_tmpfs, container.directory)
         wiring = await self._connections(container)
         mounts = await self._resolve_mounts(container)
         async with self._sharing.locked(container):
@@ -150,7 +154,7 @@ class Attempts:
         pod = translate.sandbox_config(container, number, wiring)
         config = translate.container_config(container, number, wiring, mounts, groups)
         self._sharing.annotate(config, container)
-        attempt = Attempt(number, await self._run_sandbox(pod))
+        attempt = Attempt(number, await self._run_sandbox(pod, container.host["Runtime"]))
         container.attempts.insert(0, attempt)
         try:
             request = cri.CreateContainerRequest(pod_sandbox_id=attempt.sandbox_id, config=config, sandbox_config=pod)
@@ -159,12 +163,12 @@ class Attempts:
             await self._remove(container, attempt)
             raise
 
-    async def _run_sandbox(self, config: cri.PodSandboxConfig) -> str:
+    async def _run_sandbox(self, config: cri.PodSandboxConfig, runtime: str) -> str:
         """Create a sandbox, and return its ID.
 
         If an earlier engine exited during the same call, the name stays taken until the runtime has rolled that back.
         """
-        request = cri.RunPodSandboxRequest(config=config)
+        request = cri.RunPodSandboxRequest(config=config, runtime_handler=runtime if runtime == NVIDIA_HANDLER else "")
         deadline = time.monotonic() + ROLLBACK_S
         while True:
             try:

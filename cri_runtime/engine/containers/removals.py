@@ -7,7 +7,7 @@ from pathlib import Path
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
-from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
+from knarr.cri_runtime.engine.containers.tmpfs import discard_tmpfs, unmount_tmpfs
 from knarr.cri_runtime.engine.containers.transitions import Observer, Transitions
 from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.model.record import Container, Mount
@@ -80,4 +80,5 @@ def anonymous_volumes(mounts: Iterable[Mount]) -> list[str]:
 def _remove_directory(directory: Path) -> None:
     """Remove a container's directory, including any mounts that a killed engine left in it. Blocks."""
     unmount_tmpfs(directory)
+    discard_tmpfs(directory)
     remove_tree(directory)

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.engine.errors import EngineError
 from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.mounts import with_shm
@@ -16,7 +17,6 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.linux import constants as linux
-from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.layer_formats import layer_format
 from knarr.linux.mount import umount2
@@ -64,14 +64,14 @@ def unmount_tmpfs(directory: Path) -> None:
     """Unmount each tmpfs that an engine left in a container's directory when it was killed during the start."""
     for path in directory.glob("tmpfs-*"):
         with suppress(OSError):  # nothing is mounted there any more
-            while True:
+            while not path.is_symlink():
                 umount2(str(path), linux.MNT_DETACH)
 
 
 def discard_tmpfs(directory: Path) -> None:
-    """Delete what a stopped container has written to its tmpfs mounts. Without namespaces, those files are on disk."""
+    """Delete what a stopped container has written to its tmpfs mounts. Without namespaces, they are directories."""
     for path in directory.glob("tmpfs-*"):
-        remove_tree(path)
+        SharedMemory(directory.parent).remove(path)
 
 
 @contextmanager
@@ -88,8 +88,11 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                 if is_recorded:
                     values["uid"] = values["gid"] = "0"
                 path = str(tmpfs_path(container, index))
+                flags = tmpfs_flags(options)
+                is_shm = entry.target == "/dev/shm" and flags & linux.MS_NOEXEC  # the host's may not allow "exec"
+                memory = SharedMemory(container.directory.parent) if is_shm else None
                 try:
-                    isolation().mount_tmpfs(path, tmpfs_flags(options), values)
+                    isolation().mount_tmpfs(path, flags, values, memory)
                 except OSError as err:
                     raise EngineError(
                         f'cannot mount a tmpfs on {entry.target} with the options "{entry.options}": '

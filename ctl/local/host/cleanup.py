@@ -13,6 +13,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 from knarr.containers.emulated_mounts import emulated_mounts_in, remove_emulated_mounts
+from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux import links
 from knarr.ctl.local.host.ports import network_owner
@@ -81,9 +82,12 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
 def unmount_volumes(layout: Layout) -> None:
     """Unmount everything below the directories of the kubelet, the Docker volumes and the Docker containers.
 
-    A node that uses ptrace has the Secrets of its pods on the disk instead of in mounts, so they are deleted.
+    A node that uses ptrace has the Secrets of its pods on the disk instead of in mounts, so they are deleted. So are
+    its directories in the host's shared memory.
     """
     remove_emulated_mounts(layout.kubelet / "pods")
+    for home in (layout.runtime_state / "pods", layout.containers):
+        SharedMemory(home).remove_all()
     with suppress(OSError):  # leftovers() reports the rest, which may be below the mount that has failed
         for point in unmounting.mounts_below(layout.kubelet, layout.volumes, layout.containers):
             unmounting.unmount(point)

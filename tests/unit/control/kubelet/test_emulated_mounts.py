@@ -1,10 +1,12 @@
 """The volumes of a node that uses ptrace, where the kubelet mounts nothing."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
+from knarr.containers import shared_memory
 from knarr.containers.emulated_mounts import TMPFS_XATTR, emulated_mounts_in, pinned_path
 from knarr.control.kubelet import main
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
@@ -95,6 +97,28 @@ def test_what_would_be_in_memory_is_deleted_and_the_rest_is_kept(node, monkeypat
             unmount_volumes(node.layout)
     assert node.contents() == {"on disk", "v"}
     assert not emulated_mounts_in(node.pods)
+
+
+@pytest.mark.parametrize("event", ["exit", "crash", "down"])
+def test_a_volume_for_dev_shm_is_in_the_hosts_shared_memory_until_its_pod_is_gone(node, monkeypatch, tmp_path, event):
+    (host := tmp_path / "shm").mkdir(0o700)
+    monkeypatch.setattr(shared_memory, "HOST_SHM", host)
+    assert not node.mount()["memory"].is_relative_to(host)
+    node.volumes.unmount("u1")
+    node.pod.spec.containers[0].volumeMounts.add(name="memory", mountPath="/dev/shm/")
+    shutil.rmtree(node.mount()["memory"].parent)  # as systemd does when a user logs out
+    (file := node.mount()["memory"] / "file").touch()
+    assert node.mount()["memory"] == file.parent and file.exists() and file.is_relative_to(host)
+    assert os.getxattr(file.parent, TMPFS_XATTR) == b"0 1048576"
+    match event:
+        case "exit":
+            node.volumes.unmount("u1")
+        case "crash":
+            shutil.rmtree(node.pods / "u1")
+            EmulatedMounts().recover(node.pods)
+        case "down":
+            unmount_volumes(node.layout)
+    assert not [*host.iterdir()]
 
 
 def test_removing_a_pod_deletes_nothing_through_a_subpath(node, tmp_path):
