@@ -17,7 +17,7 @@ if __name__ == "__main__":  # the imports below need Linux
 from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.cri_runtime.daemon import Config, check_platform, serve
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
-from knarr.cri_runtime.pod.cdi import DIRECTORIES
+from knarr.cri_runtime.pod.cdi import default_directories
 from knarr.cri_runtime.pod.isolation import use_ptrace
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
@@ -125,9 +125,10 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument("--nri-socket", type=Path, metavar="FILE", help="socket for NRI plugins (none)")
     flags.add_argument(
         "--cdi-spec-dirs",
-        default=DIRECTORIES,
+        default=default_directories(),
         metavar="DIR,...",
-        help="directories with CDI device specs; later ones take precedence (%(default)s)",
+        help="directories with CDI device specs; later ones take precedence (/etc/cdi, /var/run/cdi, and cdi in "
+        "$XDG_CONFIG_HOME and $XDG_RUNTIME_DIR)",
     )
     flags.add_argument(
         "--engine-dir",

@@ -6,16 +6,20 @@ Source: the Container Device Interface, SPEC.md.
 """
 
 import json
+import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from knarr.containers.gpus import NVIDIA
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.shim.hooks import OCI_VERSION, STATES
 from knarr.cri_runtime.shim.spec import Hook, Spec
 from knarr.formats import go_json
 from knarr.formats.text import decode_source
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
+lazy from knarr.cri_runtime.pod.gpu_specs import GpuChooser
 lazy from knarr.formats import yaml_reader
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
@@ -39,22 +43,34 @@ PROPAGATION = {
 }
 
 
+def default_directories() -> str:
+    """Return ``DIRECTORIES`` followed by the user's own directories, as rootless dockerd reads them."""
+    config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111 - Path may raise
+    own = []
+    for directory in (Path(config, "cdi"), Path(os.environ.get("XDG_RUNTIME_DIR", ""), "cdi")):
+        existing = next(path for path in (directory, *directory.parents) if path.exists() or path == path.parent)
+        # After sudo, the variables may point to another user's files, and root must not run that user's hooks.
+        if directory.is_absolute() and (os.geteuid() or PRIVILEGES.is_confined or existing.stat().st_uid == 0):
+            own.append(str(directory))
+    return ",".join([DIRECTORIES, *own])
+
+
 def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hook]:
     """Apply the edits for the requested CDI devices to ``config`` in place, and return the devices' hooks.
 
-    Raises InvalidConfig, in which case ``config`` may be partly modified.
+    Blocks. Raises InvalidConfig, in which case ``config`` may be partly modified.
     """
     hooks: list[Hook] = []
     if not config.CDI_devices:
         return hooks
-    specs = list(_specs(directories))
+    chooser = GpuChooser(config, list(_specs(directories)))
     applied = set()
     for index, device in enumerate(config.CDI_devices):
         field = f"config.CDI_devices[{index}]"
-        number, edits = _find(device.name, specs, field)
+        number, edits = _find(chooser.resolve(device.name, field), chooser.specs, field)
         if number not in applied:  # the edits for all devices of a spec, once
             applied.add(number)
-            hooks += _apply(config, specs[number].get("containerEdits") or {}, field)
+            hooks += _apply(config, chooser.specs[number].get("containerEdits") or {}, field)
         hooks += _apply(config, edits, field)
     return hooks
 
@@ -105,6 +121,8 @@ def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[in
         for device in specs[number].get("devices") or ():
             if device.get("name") == short:
                 return number, device.get("containerEdits") or {}
+        if name == f"{NVIDIA}=none":  # NVIDIA_VISIBLE_DEVICES=none asks for the driver without a GPU
+            return number, {}
     raise InvalidConfig(field, f'no CDI spec on this node has the device "{name}"')
 
 

@@ -7,7 +7,7 @@ import stat
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -24,6 +24,7 @@ from knarr.cri_runtime.pod.extensions import (
     FILL_VOLUMES,
     IPC,
     KUBELET_LABEL,
+    NVIDIA_HANDLER,
     has_writable_cgroups,
     is_restartable,
     trusted_annotation,
@@ -47,9 +48,19 @@ from knarr.linux.paths import Held, open_plain
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
+lazy from knarr.cri_runtime.pod import device_layer, gpu_specs
 lazy from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 
 MACHINE = os.uname().machine
+
+
+@dataclass(frozen=True)
+class _Devices:
+    """The mounts and hooks of a container's CDI devices. A generated layer replaces some of the hooks."""
+
+    mounts: Sequence[cri.Mount] = ()
+    hooks: Sequence[Hook] = ()
+    replaced_hooks: Sequence[list[str]] = ()
 
 
 async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri.ContainerConfig) -> str:
@@ -61,7 +72,7 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     lifecycle.require_ready(sandbox.record)
     if KUBELET_LABEL in sandbox.record.message.labels:
         isolation().check_container(config)
-    device_hooks = cdi.inject(config, runtime.cdi_directories)
+    devices = await _inject_devices(runtime, sandbox, config)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
     _require_target(runtime, sandbox, config.linux.security_context.namespace_options)
@@ -79,7 +90,7 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     try:
         async with runtime.hooks.creating(sandbox.record, container_id, config):
             validate_container(config)  # again, since plugins may have changed it
-            container = await _create(runtime, sandbox, container_id, config, image, volumes, apparmor, device_hooks)
+            container = await _create(runtime, sandbox, container_id, config, image, volumes, apparmor, devices)
             lifecycle.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
     except BaseException:
         try:
@@ -95,6 +106,18 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     return container_id
 
 
+async def _inject_devices(runtime: RuntimeState, sandbox: Sandbox, config: cri.ContainerConfig) -> _Devices:
+    """Add the edits of the container's CDI devices to ``config``. Raises InvalidConfig, ImageNotFound."""
+    if sandbox.record.runtime_handler == NVIDIA_HANDLER:
+        gpu_specs.add_visible_devices(config, runtime.images.get(config.image.image, removed=True).config.environment)
+    if not config.CDI_devices:
+        return _Devices()
+    own_mounts = len(config.mounts)
+    hooks = await in_thread(cdi.inject, config, runtime.cdi_directories)
+    lifecycle.require_ready(sandbox.record)
+    return _Devices(config.mounts[own_mounts:], *device_layer.split_hooks(hooks))
+
+
 async def _create(
     runtime: RuntimeState,
     sandbox: Sandbox,
@@ -103,7 +126,7 @@ async def _create(
     image: ImageLike,
     volumes: Sequence[str],
     apparmor: str,
-    device_hooks: list[Hook],
+    devices: _Devices,
 ) -> Container:
     for used in (image.id, *volumes):
         runtime.images.pin(used, container_id)
@@ -139,6 +162,9 @@ async def _create(
             lower = accounts.write_layer(home / accounts.LAYER, lower, new_tables)
             account = resolve(UserRequest(str(user.uid)), *new_tables)
             user = replace(user, home=account.home)
+    if devices.mounts or devices.replaced_hooks:
+        await in_thread(record_owners, lower)  # the layer copies the emulated owners of directories
+        lower = await in_thread(device_layer.write, home, lower, config, devices.mounts, devices.replaced_hooks)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     # Any container of the engine may run systemd, which needs a cgroup of its own in every hierarchy.
     in_all_hierarchies = is_restartable(pod) or has_writable_cgroups(config, pod)
@@ -177,8 +203,8 @@ async def _create(
         document["target_process"] = target.status.pid, procfs.Stat(target.status.pid).started_ticks
     # The record comes before the cgroup, so that recovery finds everything that exists.
     durable = runtime.records.create(record, functools.partial(reserve_space, str(home)))
-    devices = spec.device_rules(config, pod, document["devices"])
-    limits = replace(spec.limits_of(config.linux.resources), devices=devices, in_all_hierarchies=in_all_hierarchies)
+    rules = spec.device_rules(config, pod, document["devices"])
+    limits = replace(spec.limits_of(config.linux.resources), devices=rules, in_all_hierarchies=in_all_hierarchies)
     try:
         document["cgroup"] = spec.cgroup_spec(runtime.ancestors.create(record.cgroup, limits))
     except CgroupError as err:
@@ -186,8 +212,8 @@ async def _create(
     document["process"]["apparmor"] = apparmor
     plan = stop_plan.read(config.annotations, pod.annotations)
     document["stop"] = {"name": config.metadata.name, "signal": int(record.stop_signal), "plan": plan}
-    if device_hooks:
-        document["hooks"] = device_hooks
+    if devices.hooks:
+        document["hooks"] = [*devices.hooks]
         cdi.write_bundle(home, document)
     if is_restartable(pod):
         await in_thread(write_durable, home, document)
@@ -195,7 +221,7 @@ async def _create(
         write_spec(home, document)
     # Prepare the main process while the record is synced to disk. Skip this if there are device hooks, because a
     # prepared process may be discarded and the hooks would then run twice.
-    if sandbox.supervisor and config.annotations.get(DEFERRED_ROOTFS) != "true" and not device_hooks:
+    if sandbox.supervisor and config.annotations.get(DEFERRED_ROOTFS) != "true" and not devices.hooks:
         await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)

@@ -87,6 +87,15 @@ By default, it is writable only in privileged containers.
 """
 DEVICE_RULES = "dev.knarr/device-rules"
 """A container annotation with additional device cgroup rules, such as ``c 10:200 rwm,b 7:* r``."""
+NVIDIA_HANDLER = "nvidia"
+"""The runtime handler with which a container gets the GPUs that NVIDIA_VISIBLE_DEVICES lists."""
+GPU_REQUEST = "dev.knarr/gpu-request"
+"""A container annotation with comma-separated words that loosen the CDI names of its GPUs.
+
+With ``any-vendor``, AMD's GPUs may replace NVIDIA's. With ``count``, the indexes only express a number of GPUs.
+"""
+DEVICE_LAYER = "devices"
+"""The name of the layer that ``device_layer.py`` generates, beside the container's writable layer."""
 SUBMOUNTS = "dev.knarr/submounts"
 """A container annotation that controls the submounts of bind mounts, as a JSON object keyed by container path.
 

@@ -25,7 +25,7 @@ def check_container(config: cri.ContainerConfig) -> None:
         (security.privileged, f"{_SECURITY}.privileged", "a privileged container"),
         (security.namespace_options.pid == cri.NODE, f"{_SECURITY}.namespace_options.pid", "hostPID"),
         (security.apparmor.localhost_ref, f"{_SECURITY}.apparmor", "an AppArmor profile"),
-        (config.devices or config.CDI_devices, "config.devices", "a device"),
+        (config.devices, "config.devices", "a device"),
         (cri.PROPAGATION_BIDIRECTIONAL in propagations, "config.mounts", "bidirectional mount propagation"),
     ):
         if is_requested:

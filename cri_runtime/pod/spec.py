@@ -101,6 +101,10 @@ def build(
         "mounts": _mounts(config, paths, security.readonly_rootfs, extensions.submounts(config, sandbox)),
         "volumes": [os.path.normpath("/" + path.lstrip("/")) for path in image.volumes],
         "devices": _device_nodes(config, sandbox),
+        "device_paths": {
+            os.path.normpath(device.container_path or device.host_path).removeprefix("/dev/"): device.host_path
+            for device in config.devices
+        },
         "userns": user_namespace(options),
         "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
         "cgroup_mounts": list(paths.cgroup_mounts),

@@ -196,7 +196,7 @@ def _make_devices(root: int, spec: Spec, taken: Callable[[str], bool], step: Ste
     with _directory(root, "dev") as dev:
         for node in (*((name, "c", major, minor, 0o666, 0, 0) for name, major, minor in NODES), *spec["devices"]):
             step("make a device", f"/dev/{node[0]}")
-            _make_node(dev, node)
+            _make_node(dev, node, spec)
         for name, target in LINKS:
             step("make a link", f"/dev/{name}")
             os.symlink(target, name, dir_fd=dev)
@@ -213,29 +213,28 @@ def _make_devices(root: int, spec: Spec, taken: Callable[[str], bool], step: Ste
                 mount("mqueue", f"{_fd_path(dev)}/mqueue", "mqueue", INERT)
 
 
-def _make_node(dev: int, node: Device) -> None:
+def _make_node(dev: int, node: Device, spec: Spec) -> None:
     name, kind, major, minor, mode, uid, gid = node
     if "/" in name:
         os.close(ensure(dev, os.path.dirname(name)))
     if PRIVILEGES.is_confined:
-        return _bind_node(dev, name, kind, os.makedev(major, minor))
+        return _bind_node(dev, name, find_device(spec, name, kind, os.makedev(major, minor)))
     with suppress(FileExistsError):
         os.mknod(name, mode | (stat.S_IFBLK if kind == "b" else stat.S_IFCHR), os.makedev(major, minor), dir_fd=dev)
     if uid or gid:
         os.chown(name, uid, gid, dir_fd=dev, follow_symlinks=False)
 
 
-def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
+def _bind_node(dev: int, name: str, source: str) -> None:
     """Bind-mount the node's own device file, with its owner and mode. In a user namespace mknod is not allowed."""
-    source = find_device(name, kind, number)
     with suppress(FileExistsError):
         os.mknod(name, stat.S_IFREG, dir_fd=dev)
         mount(source, f"{_fd_path(dev)}/{name}", "", MS_BIND)
 
 
-def find_device(name: str, kind: str, number: int) -> str:
+def find_device(spec: Spec, name: str, kind: str, number: int) -> str:
     """Return the path on the node of the device that appears in a container as /dev/``name``. Raises OSError."""
-    source = f"/dev/{name}"
+    source = spec.get("device_paths", {}).get(name, f"/dev/{name}")
     if os.path.exists(source) and os.stat(source).st_rdev == number:
         return source
     uevent = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"

@@ -152,6 +152,8 @@ class Spec(TypedDict):
     """Paths that the image declares as volumes."""
     devices: list[Device]
     """Device nodes, besides those that every container has."""
+    device_paths: NotRequired[dict[str, str]]
+    """The host's path of each device that was requested, keyed by its path under /dev."""
     userns: UserNamespace | None
     swapped_ids: NotRequired[tuple[int, int]]
     """The user and group IDs that keep-id swaps with root in the container's user namespace."""

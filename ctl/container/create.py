@@ -115,7 +115,7 @@ OPTIONS = (
     cli.option("--cgroup-parent", default="", metavar="CGROUP", help="Parent of the container's cgroup."),
     cli.option("--runtime", default="", metavar="NAME", help="Name of the OCI runtime, as 'docker info' lists it."),
     cli.option("--annotation", **_many, metavar="NAME=VALUE", help="Pass an annotation to the runtime."),
-    cli.option("--gpus", **_many, metavar="all|N|device=ID", help="Add GPUs. They must have a CDI specification."),
+    cli.option("--gpus", **_many, metavar="all|N|device=ID", help="Add the host's GPUs."),
     cli.option("--log-driver", default="", metavar="json-file|local|none", help="Logging driver."),
     cli.option("--log-opt", **_many, metavar="max-size=SIZE|max-file=N", help="Log options: max-size and max-file."),
     cli.option("--health-cmd", default="", metavar="COMMAND", help="Shell command that checks the health."),

@@ -14,6 +14,7 @@ _HEADER = struct.Struct("<20sII20x")
 _ENTRY = struct.Struct("<iIIIQ")
 FLAGS = {"x86_64": 0x0303, "aarch64": 0x0A03}
 """The flags of a 64-bit library on each architecture."""
+FLAGS_32_BIT = 0x0003
 
 
 class Entry(NamedTuple):

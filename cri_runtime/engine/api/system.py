@@ -96,7 +96,7 @@ async def _info(request: web.Request) -> web.Response:
             "IndexServerAddress": "https://index.docker.io/v1/",
             "RegistryConfig": {"InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {"docker.io": hub}},
             "ServerVersion": DOCKER_VERSION,
-            "Runtimes": {"knarr": {}},
+            "Runtimes": {"knarr": {}, "nvidia": {}},
             "DefaultRuntime": "knarr",
             "Swarm": {**swarm, "RemoteManagers": None},
             "LiveRestoreEnabled": True,

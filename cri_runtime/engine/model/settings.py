@@ -142,7 +142,7 @@ def check_host(host: HostConfig) -> None:
     ):
         if not re.fullmatch(modes, mode):
             raise BadRequest(f"invalid {label} mode: {mode}")
-    if host["Runtime"] not in ("knarr", "runc", "io.containerd.runc.v2"):
+    if host["Runtime"] not in ("knarr", "nvidia", "runc", "io.containerd.runc.v2"):
         raise BadRequest(f"unknown or invalid runtime name: {host['Runtime']}")
     for text in host["PortBindings"]:
         parse_port(text)

@@ -174,6 +174,7 @@ def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]
         extensions.CGROUPNS: host["CgroupnsMode"],
         extensions.WRITABLE_CGROUPS: writable_cgroups and str(writable_cgroups in TRUE).lower(),
         extensions.DEVICE_RULES: ",".join([TUN_RULE, *(host["DeviceCgroupRules"] or ())]),
+        extensions.GPU_REQUEST: _gpu_request(host["DeviceRequests"] or ()),
         extensions.SUBMOUNTS: json.dumps(_submounts(host, mounts)),
         extensions.LOG_LIMITS: f"{size}:{files}" if size else "",
     }
@@ -196,15 +197,32 @@ def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
     return modes
 
 
+def _gpu_request(requests: Sequence[DeviceRequest]) -> str:
+    """Return the value of the annotation ``GPU_REQUEST``."""
+    words = {
+        "any-vendor": not all(map(_driver_of, requests)),
+        "count": any(request["Count"] > 0 for request in requests),
+    }
+    return ",".join(word for word, applies in words.items() if applies)
+
+
+def _driver_of(request: DeviceRequest) -> str:
+    """Return the driver that a request selects by its name or by a capability, or "" if any driver will do."""
+    capabilities = (name for names in request["Capabilities"] or () for name in names or ())
+    return request["Driver"] or next((name for name in capabilities if name in GPU_KINDS), "")
+
+
 def cdi_names(request: DeviceRequest) -> list[str]:
     """The CDI devices of a DeviceRequest. Raises BadRequest."""
-    driver = request["Driver"]
+    driver = _driver_of(request)
     ids = request["DeviceIDs"] or []
     count = request["Count"]
     if driver == "cdi":
         return ids
     if driver not in GPU_KINDS or count > 1024:
         raise BadRequest(f'could not select device driver "{driver}" with capabilities: {request["Capabilities"]}')
+    if ids and count:
+        raise BadRequest("cannot set both Count and DeviceIDs on device request")
     return [f"{GPU_KINDS[driver]}={name}" for name in ids or (["all"] if count < 0 else range(count))]
 
 

@@ -25,6 +25,7 @@ from knarr.cri_runtime.engine.streams.archives import pack_path, remove_paths, u
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.layers.changes import changes_in
+from knarr.cri_runtime.pod.extensions import DEVICE_LAYER
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.mounted_root import Bind
 from knarr.formats.rfc3339 import docker_time
@@ -177,6 +178,8 @@ class Files:
         async with AsyncExitStack() as stack:
             async with container.lock:
                 layout = await self._runtime.layout(container.cri_id)
+                if Path(layout.lower_dirs[0]) == Path(layout.upper_dir).with_name(DEVICE_LAYER):
+                    del layout.lower_dirs[0]  # a GPU's driver belongs to the host
                 root = await _open_tree(stack, isolation().open_root(layout, (), "/", True, False))
             yield root
 

@@ -1,6 +1,6 @@
 """Read the parts of an ELF file that list the libraries it loads (System V gABI, chapters 4 and 5).
 
-pyelftools was considered, but it reads all of ELF and DWARF, and only four tags of one segment are needed here.
+pyelftools was considered, but it reads all of ELF and DWARF, and only five tags of one segment are needed here.
 
 This module is pure (it does no I/O).
 """
@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 _MAGIC = b"\x7fELF"
 _PT_LOAD, _PT_DYNAMIC, _PT_INTERP = 1, 2, 3
-_DT_NULL, _DT_NEEDED, _DT_STRTAB, _DT_RPATH, _DT_RUNPATH = 0, 1, 5, 15, 29
+_DT_NULL, _DT_NEEDED, _DT_STRTAB, _DT_SONAME, _DT_RPATH, _DT_RUNPATH = 0, 1, 5, 14, 15, 29
 _STRING_BYTES_MAX = 4096
 _HEADERS_MAX = 1024
 
@@ -30,6 +30,7 @@ class Elf:
     needed: tuple[str, ...]
     rpath: tuple[str, ...]
     runpath: tuple[str, ...]
+    soname: str
 
 
 @dataclass(frozen=True)
@@ -74,6 +75,7 @@ class _Reader:
             values(_DT_NEEDED),
             _directories(values(_DT_RPATH)),
             _directories(values(_DT_RUNPATH)),
+            next(iter(values(_DT_SONAME)), ""),
         )
 
     def _unpack(self, form: str, offset: int) -> tuple[int, ...]:

@@ -22,6 +22,7 @@ from knarr.control.commands.yaml_output import is_plain
 from knarr.ctl.client.urls.published import LOCAL_SUFFIX as LOCAL_SUFFIX
 from knarr.ctl.client.urls.published import is_public, service_name, service_port_name
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.gpus import gpu_limits
 from knarr.ctl.projects.compose.model import (
     Healthcheck,
     Mount,
@@ -196,6 +197,7 @@ class Conversion:
             volumes=volumes,
             hostname=service.get("hostname") and object_name(service["hostname"]),
             hostAliases=aliases,
+            runtimeClassName=service.get("runtime") == "nvidia" and "nvidia",
             securityContext=_non_empty(supplementalGroups=groups, sysctls=sysctls),
         )
         if "stop_grace_period" in service:
@@ -214,7 +216,11 @@ class Conversion:
             self._add("batch/v1", "Job", name, spec={"template": template})
             return
         has_claim = any("persistentVolumeClaim" in volume for volume in volumes)
-        spec = {"replicas": replicas_of(service), **_non_empty(strategy=has_claim and {"type": "Recreate"})}
+        # In a rolling update, the new pod would wait for the old pod's GPU forever.
+        is_exclusive = has_claim or any(
+            key.endswith("/gpu") for key in container.get("resources", {}).get("limits", ())
+        )
+        spec = {"replicas": replicas_of(service), **_non_empty(strategy=is_exclusive and {"type": "Recreate"})}
         self._add(
             "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
         )
@@ -260,6 +266,7 @@ class Conversion:
             if 0 < float(limits[key] or 0) < float(requests.get(key) or 0):
                 self.notes.append(f"{name}: the reservation of {key} is lowered to its limit")
                 requests[key] = limits[key]
+        gpus = gpu_limits(service, lambda text: self.notes.append(f"{name}: {text}"))
         return _non_empty(
             name=object_name(name),
             image=service.get("image") or self._project.image_of(name),
@@ -271,7 +278,7 @@ class Conversion:
             stdin=service.get("stdin_open"),
             tty=service.get("tty"),
             readinessProbe=_probe(service.get("healthcheck", {})),
-            resources=_non_empty(limits=_resources(limits), requests=_resources(requests)),
+            resources=_non_empty(limits=_resources(limits) | gpus, requests=_resources(requests)),
             securityContext=numbers | flags | _non_empty(capabilities=_non_empty(**capabilities)),
         )
 

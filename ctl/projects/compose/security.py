@@ -29,7 +29,7 @@ _DNS = {
 _HARMLESS_NETWORK_OPTIONS = {"com.docker.network.driver.mtu", "com.docker.network.bridge.name"}
 _ORDINARY = {
     "network_mode": ("", "none", "host", "bridge", "default"),
-    "runtime": ("", "runc"),
+    "runtime": ("", "runc", "nvidia"),
     "stop_signal": ("", "SIGTERM", "TERM", "15", "SIGKILL", "KILL", "9"),
     "userns_mode": ("", "host"),
 }

@@ -166,7 +166,8 @@ CONVERT = Support(
         "services": _join(
             _COMMON,
             "pull_policy=always|never|missing|if_not_present|build network_mode=none",
-            "deploy.resources.reservations.cpus ports.app_protocol",
+            "deploy.resources.reservations.cpus ports.app_protocol runtime=nvidia",
+            _nested_keys("gpus deploy.resources.reservations.devices", "driver count device_ids capabilities"),
             _nested_keys("pre_start", "image command entrypoint environment user working_dir privileged"),
         ),
         "networks": "internal",

@@ -46,6 +46,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from knarr.containers.gpus import load_uvm
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux.namespace import loopback_up, setns
 from knarr.ctl.lib.defaults import UNFINISHED, USER_VARIABLE, rootless_user
@@ -304,6 +305,7 @@ def _start_keeper(layout: Layout, before: Record, member: int, keeper_input: int
             f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: "
             f"{id_mapping.remedy(before.ranges)}"
         )
+    load_uvm()  # a setuid program does this, which has no privileges inside the namespaces
     scope = [] if member else cgroup.scope_command(systemd.unit_name(layout))
     argv = [*scope, *keeper_command(str(layout.state_dir), NAMESPACES, member)]
     with memory_file() as errors:

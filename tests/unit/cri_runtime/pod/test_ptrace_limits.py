@@ -15,13 +15,16 @@ PROFILE = {"profile_type": cri.SecurityProfile.Localhost, "localhost_ref": "stri
     [
         ("an AppArmor profile", {"linux": {"security_context": {"apparmor": PROFILE}}}),
         ("a device", {"devices": [{"host_path": "/dev/fuse"}]}),
-        ("a device", {"CDI_devices": [{"name": "vendor.test/gpu=0"}]}),
         ("bidirectional mount propagation", {"mounts": [{"propagation": cri.PROPAGATION_BIDIRECTIONAL}]}),
     ],
 )
 def test_a_setting_that_needs_namespaces_is_refused(feature, fields):
     with pytest.raises(InvalidConfig, match=f"{feature} needs namespaces, but this node isolates .* with ptrace"):
         ptrace_limits.check_container(cri.ContainerConfig(**fields))
+
+
+def test_a_container_may_have_cdi_devices():
+    ptrace_limits.check_container(cri.ContainerConfig(CDI_devices=[{"name": "vendor.test/gpu=0"}]))
 
 
 def test_a_container_may_see_the_hosts_new_mounts():

@@ -161,3 +161,27 @@ def test_a_pod_that_holds_its_data_itself_is_not_replaced_to_confine_it(project)
     unconfined = LocalConversion(project(text.replace(", network_mode: none", ""))).objects
     assert objects["Deployment", "a"] == unconfined["Deployment", "a"]
     assert objects["NetworkPolicy", "a"]["spec"]["policyTypes"] == ["Ingress", "Egress"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "limits", "note"),
+    [
+        ("gpus: all", {"nvidia.com/gpu": "1"}, "cannot ask for all GPUs"),
+        ("gpus: [{driver: amd, device_ids: ['0', '3']}]", {"amd.com/gpu": "2"}, "asks for 2 of amd.com/gpu"),
+        (
+            "deploy: {resources: {reservations: {devices: [{count: 2, capabilities: [gpu]}]}}}",
+            {"nvidia.com/gpu": "2"},
+            "",
+        ),
+        ("deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}]}}}", None, "omitted: a request"),
+    ],
+)
+def test_gpus_become_limits_of_a_pod_that_is_not_updated_beside_the_old_one(project, keys, limits, note):
+    conversion = export(project(f"services: {{a: {{image: a, runtime: nvidia, scale: 2, {keys}}}}}"))
+    spec = conversion.objects["Deployment", "a"]["spec"]
+    pod = spec["template"]["spec"]
+    assert pod["containers"][0].get("resources", {}).get("limits") == limits
+    assert pod["runtimeClassName"] == "nvidia"
+    assert ("strategy" in spec) == bool(limits)
+    assert note in "".join(conversion.notes)
+    assert not any(map(validation_errors, conversion.objects.values()))
