@@ -70,7 +70,7 @@ def host(shared: Host) -> Host:
     return shared
 
 
-@pytest.mark.parametrize("layout", ["debian", "ubuntu", "wsl", "rented"])
+@pytest.mark.parametrize("layout", ["debian", "wsl", "rented", pytest.param("ubuntu", marks=pytest.mark.long)])
 def test_the_driver_works_for_any_user_with_a_read_only_root(host: Host, layout: str) -> None:
     host.install(layout)
     if layout == "rented" and type(host.computer) is Computer and not host.computer.isolation:
@@ -89,9 +89,9 @@ def test_the_driver_works_for_any_user_with_a_read_only_root(host: Host, layout:
     ("flags", "minors"),
     [
         ("--gpus=all", [0, 1]),
-        ("--gpus=device=1", [1]),
-        (f"--gpus=device={uuid_of(1)}", [1]),
-        ("--runtime=nvidia", [0, 1]),
+        pytest.param("--gpus=device=1", [1], marks=pytest.mark.long),
+        pytest.param(f"--gpus=device={uuid_of(1)}", [1], marks=pytest.mark.long),
+        pytest.param("--runtime=nvidia", [0, 1], marks=pytest.mark.long),
         ("--runtime=nvidia --env=NVIDIA_VISIBLE_DEVICES=1", [1]),
         ("--runtime=nvidia --gpus=device=0", [0]),
     ],
@@ -125,6 +125,7 @@ def test_the_driver_stays_out_of_images_and_may_be_updated(host: Host) -> None:
     assert "nvidia" not in files and "libcuda" not in files
 
 
+@pytest.mark.long
 def test_the_driver_is_still_found_after_the_container_has_run_ldconfig(host: Host) -> None:
     host.install("wsl")
     assert WORKS in host.sh("--gpus=2", "/opt/ldconfig; /opt/cuda-probe")

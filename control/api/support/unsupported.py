@@ -332,7 +332,7 @@ LIMITS = {
         "ingress rules never block traffic from nodes, which includes requests that arrive through an Ingress"
     ),
     "node.RuntimeClass.handler": (
-        "the built-in runtime accepts only the handlers knarr and runc. A pod with any other handler does not start"
+        "the built-in runtime accepts only the handlers knarr, runc and nvidia. A pod with another one does not start"
     ),
     "apiregistration.APIServiceSpec.groupPriorityMinimum": (
         "discovery lists aggregated API groups after all other groups, regardless of their priority"

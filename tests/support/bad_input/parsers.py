@@ -37,6 +37,7 @@ from knarr.ctl.lib.printing import templates
 from knarr.ctl.projects.compose import interpolation, loader
 from knarr.dns.server import Resolver
 from knarr.formats import go_json, http_head, units
+from knarr.linux import linker_cache
 from knarr.proxy.ingress.http2.fields import interpret
 from knarr.rpc.http2 import core, frames, headers
 from knarr.rpc.x509.certificate import Certificate
@@ -300,4 +301,7 @@ PARSERS = {
     "websocket-server": Parser(lambda data: receive_websocket(data, False), (), [websocket_example(b"mask")], 8),
     "websocket-client": Parser(lambda data: receive_websocket(data, True), (), [websocket_example(b"")], 8),
     "dns": Parser(answer_dns, (), [DNS_QUERY]),
+    "linker-cache": Parser(
+        linker_cache.parse, (), [linker_cache.encode([linker_cache.Entry("libc.so.6", "/lib/libc.so.6", 0x303)])]
+    ),
 }

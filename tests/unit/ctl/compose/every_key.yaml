@@ -58,7 +58,7 @@ services:
     userns_mode: host
     cgroup: host
     cgroup_parent: a
-    runtime: runc
+    runtime: nvidia
     isolation: default
     dns: [10.0.0.1]
     dns_opt: [a]
@@ -78,7 +78,9 @@ services:
     device_cgroup_rules: ["c 1:3 r"]
     ulimits: {nofile: 9}
     devices: [{source: /dev/a, target: /dev/b, permissions: r}]
-    gpus: [&gpu {driver: nvidia, count: 1, device_ids: [a], capabilities: [compute], options: {a: b}}]
+    gpus: &gpus
+      - {driver: nvidia, count: 1, device_ids: [a, b], capabilities: [compute], options: {a: b}}
+      - {count: 3, capabilities: [gpu, amd]}
     logging: {driver: local, options: {tag: a}}
     healthcheck: {test: a, interval: 1s, timeout: 1s, retries: 1, start_period: 1s, start_interval: 1s}
     depends_on: {db: {condition: service_completed_successfully, restart: true, required: false}}
@@ -125,7 +127,7 @@ services:
       restart_policy: {condition: on-failure, max_attempts: 2}
       resources:
         limits: {cpus: 2, memory: 1g, pids: 1}
-        reservations: {cpus: 1, memory: 1m, devices: [*gpu]}
+        reservations: {cpus: 1, memory: 1m, devices: *gpus}
   scaled:
     image: app
     scale: 2
