@@ -97,9 +97,7 @@ class GpuOffer:
         """Return what a device plugin would add to a container that gets these devices."""
         uuids = set(map(_uuid_of, ids))
         names = [gpu.cdi_name for gpu in self._host.gpus if gpu.resource == resource and gpu.uuid in uuids]
-        # CUDA images set this variable to "all", for which the runtime handler "nvidia" would add the other GPUs.
-        variables = {"NVIDIA_VISIBLE_DEVICES": "void"} if resource == NVIDIA else {}
-        return pb.ContainerAllocateResponse(envs=variables, cdi_devices=[{"name": name} for name in names])
+        return pb.ContainerAllocateResponse(cdi_devices=[{"name": name} for name in names])
 
 
 def manages(manager: str, resource: str) -> bool:

@@ -41,7 +41,6 @@ async def allocate(manager: DevicePlugins, uid: str, count: int = 1) -> str:
     """Return the UUIDs of the GPUs that a pod gets."""
     container = core.Container(name="main", resources={"limits": {NVIDIA: {"string": str(count)}}})
     config = await manager.of(core.Pod(metadata={"uid": uid}), container)
-    assert [(entry.key, entry.value) for entry in config.envs] == [("NVIDIA_VISIBLE_DEVICES", b"void")]
     return "".join(device.name.removeprefix(f"{NVIDIA}=") for device in config.CDI_devices)
 
 
