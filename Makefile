@@ -10,7 +10,7 @@ PIP_INSTALL := $(BIN)/pip install --disable-pip-version-check --constraint const
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online release-check dist lint bench judges docs screenshot protos constraints clean
+.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online test-gpu release-check dist lint bench judges docs screenshot protos constraints clean
 
 help:
 	@echo 'make demo        install everything and run the demo'
@@ -22,6 +22,7 @@ help:
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make test-online pull and run six images from public registries, and print a summary, within five minutes'
+	@echo 'make test-gpu    run CUDA on an NVIDIA GPU in containers and pods, and compare speeds; takes TORCH_PYTHON='
 	@echo 'make release-check run a sample of the long tests; takes SEED= and FILE= (root)'
 	@echo 'make dist        build and check the sdist and the wheel of a release in dist/, and upload nothing; takes URL='
 	@echo 'make lint        run ruff, mypy and the import checks'
@@ -89,6 +90,10 @@ test-long: $(VENV)/tests
 
 test-online: $(VENV)/knarr
 	@$(BIN)/python -m tests.online
+
+TORCH_PYTHON ?= python3
+test-gpu: $(VENV)/knarr
+	@$(BIN)/python -m tests.gpu --torch-python='$(TORCH_PYTHON)'
 
 release-check: $(VENV)/tests
 	@tests/judges.sh $(LONG_JUDGES)
