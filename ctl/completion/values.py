@@ -3,8 +3,8 @@
 Only running servers are queried, with a short timeout: pressing TAB must not block or start anything.
 """
 
-import io
 import os
+lazy import io
 lazy from contextlib import redirect_stdout
 lazy from pathlib import Path
 

@@ -1,8 +1,8 @@
 """Reads manifests for the server, which parses them."""
 
-import io
 import os
 import sys
+lazy import io
 
 from knarr.formats.text import decode_text
 from knarr.storage.user_files import read_file, read_stream
