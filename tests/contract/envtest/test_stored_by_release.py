@@ -13,6 +13,8 @@ from support.envtest import ControlPlane
 from support.known_differences import leaves
 from support.waiting import until
 
+pytestmark = pytest.mark.timeout(600)  # a test may first have to build its release
+
 APPLY = "application/apply-patch+yaml"
 MERGE = "application/merge-patch+json"
 DEFINITION = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/boats.sea.example"
