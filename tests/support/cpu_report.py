@@ -5,6 +5,7 @@ of its own, which needs root. On a host with only cgroup v2, containers leave th
 """
 
 import os
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -52,3 +53,8 @@ def by_file(report: str) -> list[tuple[str, float]]:
         time, _, test = line.partition("\t")
         seconds[test.partition("::")[0]] += float(time)
     return seconds.most_common()
+
+
+if __name__ == "__main__":
+    for file, seconds in by_file(Path(sys.argv[1]).read_text()):
+        print(f"{seconds:6.1f} {file}")
