@@ -294,12 +294,20 @@ def main() -> None:
 
     It exits without the interpreter's shutdown, which takes a fifth of a command's time. Everything is closed by then.
     """
+    _occupy_closed_streams()
     words = _utf8_arguments()
     imports.fail_after_upgrade()
     __import__("knarr.formats.limits")  # it raises the recursion limit, which a lazy import could do too late
     if not _is_eager(words):
         imports.make_all_lazy()
     os._exit(exit_code_of(words, warm.directory_for(words, ROOT.commands)))
+
+
+def _occupy_closed_streams() -> None:
+    """Keep a connection from getting the number of a closed standard stream, to which C code may still write."""
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if stream is None:
+            os.open(os.devnull, os.O_RDWR)  # it gets the lowest free number
 
 
 def _is_eager(words: Sequence[str]) -> bool:

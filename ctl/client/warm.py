@@ -71,7 +71,7 @@ def directory_for(words: Sequence[str], commands: Container[str]) -> str:
     """
     if next((word for word in words if word in commands), "") not in COMMANDS or os.environ.get(VARIABLE) == "no":
         return ""
-    if None in (sys.stdin, sys.stdout, sys.stderr):  # closed, so the connection would take its number
+    if None in (sys.stdin, sys.stdout, sys.stderr):  # a closed stream cannot be handed over
         return ""
     if any(path in word for word in words for path in OWN_FILES):
         return ""
