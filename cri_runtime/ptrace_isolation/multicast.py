@@ -173,8 +173,8 @@ def _receiving_pod(
         is_reached = bool(peer) and network.is_allowed(peer, port, known.type)
     if is_reached and not is_broadcast:
         # As on Linux, all sockets on the port receive a group's datagrams once any socket of the pod has joined it.
-        wanted = {_entry(socket.inet_aton(ip), socket.inet_aton(peer), source) for source in (b"", via.ip)}
-        is_reached = any(wanted & _entries_of(netns, inode) for inode in inodes)
+        desired = {_entry(socket.inet_aton(ip), socket.inet_aton(peer), source) for source in (b"", via.ip)}
+        is_reached = any(desired & _entries_of(netns, inode) for inode in inodes)
     return netns if is_reached else ""
 
 

@@ -62,8 +62,8 @@ class TracedSupervisor(Supervisor):
     def make_namespaces(self, kind: Message, step: Steps) -> None:
         this.set_name(SPARE)
         this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
-        wanted = _KEPT_CAPABILITIES | (_FOR_REAL_OWNERS if layer_format().has_real_owners else 0)
-        kept = int(procfs.status("self")["CapPrm"], 16) & wanted
+        desired = _KEPT_CAPABILITIES | (_FOR_REAL_OWNERS if layer_format().has_real_owners else 0)
+        kept = int(procfs.status("self")["CapPrm"], 16) & desired
         this.set_capabilities(kept, kept, 0)
         if kind["userns"] or kind["pid"] == "pod":
             feature = "a pod with its own users" if kind["userns"] else "shareProcessNamespace"

@@ -71,7 +71,7 @@ class GpuOffer:
                 write_record(self._record, self.resources)
 
     def ids(self, resource: str) -> list[str]:
-        """Return the device IDs of all usable GPUs of a resource, whoever manages them."""
+        """Return the device IDs of all usable GPUs of a resource, even if a plugin manages them."""
         if any(problem.resource == resource for problem in self._host.problems):
             return []
         uuids = [gpu.uuid for gpu in self._host.gpus if gpu.resource == resource]
