@@ -66,6 +66,13 @@ NOT_OBSERVED = {
     # Hooks have their own test, and their keys are converted like those of a service.
     *(f"pre_start.{key}" for key in ("image", "command", "entrypoint", "environment", "user", "working_dir")),
     "pre_start.privileged",
+    # These need a GPU. tests/unit/ctl/compose/test_export.py checks how they are converted.
+    "runtime",
+    *(
+        f"{request}.{key}"
+        for request in ("gpus", "deploy.resources.reservations.devices")
+        for key in ("driver", "count", "device_ids", "capabilities")
+    ),
 }
 CONNECT = f"""
 import socket

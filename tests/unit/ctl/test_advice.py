@@ -34,11 +34,12 @@ SAMPLES = {
     "kind": "role",
     "create": "configmap",
     "placed": "1",
+    "shares": "2",
     ".*": "x",
 }
 """The text to put in place of the expressions in an f-string. The first pattern that matches applies."""
 WITHOUT_NAMESPACE = re.compile(
-    r" -A$|\b(nodes?|pv|namespaces|uncordon|\w+class(es)?)\b"
+    r" -A$|\b(nodes?|pv|namespaces|resourceslices|uncordon|\w+class(es)?)\b"
     r"|^ctl (get|delete) \{ref}"  # a webhook configuration
     r"|^ctl dev --reset"  # for a Docker container
     r"|^ctl (top pods|dev|logs \{pod.metadata.name})$"  # the flag is appended later

@@ -56,6 +56,7 @@ NOT_COMPARED = {
     "ServiceLBController": "Kubernetes leaves load balancers to a cloud provider.",
     "IngressController": "Kubernetes has no ingress controller of its own.",
     "GatewayController": "Kubernetes has no implementation of the Gateway API.",
+    "RuntimeClassController": "Kubernetes leaves the class nvidia to NVIDIA's GPU Operator.",
     "PortabilityController": "It reports where knarr differs from Kubernetes.",
 }
 
