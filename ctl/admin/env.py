@@ -15,7 +15,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.directory import docker_problem, kubectl_problem
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
-lazy from knarr.ctl.admin.kind.scripts import LINK_TARGETS, write_scripts
+lazy from knarr.ctl.kind.scripts import LINK_TARGETS, write_scripts
 lazy from knarr.ctl.lib.errors import CtlError, Failure
 lazy from knarr.ctl.local.host.runtime import ensure_runtime
 

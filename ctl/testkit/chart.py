@@ -26,11 +26,11 @@ from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.dev.project.documents import containers_of, key_of, template_of
 from knarr.ctl.dev.targets.pods.helm.decisions import hooks_that_ran
+from knarr.ctl.kubectl.read.readiness import Progress, check_target
 from knarr.ctl.lib.errors import CtlError, fail, report
 from knarr.ctl.projects.watch.images import Images
 from knarr.ctl.testkit import chart_ownership as ownership
 from knarr.ctl.testkit.pull_policy import apply_arguments
-from knarr.ctl.verbs.read.readiness import Progress, check_target
 from knarr.rpc.blocking_client import run_blocking
 
 POLL_S = 0.5

@@ -28,9 +28,9 @@ from knarr.ctl.client.objects.pods import pods_of
 from knarr.ctl.client.objects.resources import one_object
 from knarr.ctl.client.urls.lookup import object_urls
 from knarr.ctl.client.urls.model import scheme_of
+from knarr.ctl.kubectl.containers.port_forward import serve_connection
+from knarr.ctl.kubectl.read.readiness import Progress, State, Verdict, check_pod
 from knarr.ctl.lib.errors import CtlError, report
-from knarr.ctl.verbs.containers.port_forward import serve_connection
-from knarr.ctl.verbs.read.readiness import Progress, State, Verdict, check_pod
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
 from knarr.rpc.blocking_client import run_blocking

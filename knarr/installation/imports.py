@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 RELEASE_FILE = f"{os.path.dirname(__file__)}/release.py"
 """The file with the version. Every installation writes it, and in a checkout, every new release changes it."""
-REGISTERING = ("_pb2", ".cel.library", ".cri.commands")
+REGISTERING = ("_pb2", ".cel.library", ".crictl.commands")
 """The ends of the names of the modules whose imports register something: descriptors, functions or commands."""
 UPGRADED = "error: knarr was upgraded or removed while this process was running"
 

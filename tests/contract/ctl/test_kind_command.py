@@ -11,7 +11,7 @@ import pytest
 import yaml
 from support import preloaded
 
-from knarr.ctl.admin.kind import config, lifecycle
+from knarr.ctl.kind import config, lifecycle
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing.parser import UsageError
 from knarr.ctl.local.state import named_clusters
@@ -181,7 +181,7 @@ def targets_of_ctl(words, monkeypatch):
 
     monkeypatch.setattr(named_clusters, "find", clusters.add)
     monkeypatch.setattr(lifecycle, "create", create)
-    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", delete)
+    monkeypatch.setattr("knarr.ctl.kind.commands.delete", delete)
     with suppress(UsageError, Failure):
         run_ctl(["kind", *words])
     return clusters, kubeconfigs - {None}

@@ -16,9 +16,9 @@ from support.yaml_spellings import SCALARS, TEXTS, any_data, spell
 
 from knarr.control.api.codec import yaml_documents
 from knarr.control.client.config import read_config
-from knarr.ctl.admin.kind import config as kind_config
 from knarr.ctl.client import kubeconfig
 from knarr.ctl.client.objects.manifests import read_manifests
+from knarr.ctl.kind import config as kind_config
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize.build import build

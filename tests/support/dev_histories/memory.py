@@ -31,9 +31,9 @@ from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, with_encoded_data
 from knarr.ctl.dev.targets.pods.supplies import check_needs
 from knarr.ctl.dev.targets.takeover import settle_ownership
+from knarr.ctl.insight.undo import revert
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
-from knarr.ctl.verbs.insight.undo import revert
 from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Secret

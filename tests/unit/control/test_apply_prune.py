@@ -7,9 +7,9 @@ import pytest
 from support.memory_client import MemoryClient
 
 from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.kubectl.common import prune as pruning
+from knarr.ctl.kubectl.common.prune import Deletion, prune_objects
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.common import prune as pruning
-from knarr.ctl.verbs.common.prune import Deletion, prune_objects
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod, Secret
 from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole
 

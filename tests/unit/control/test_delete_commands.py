@@ -10,9 +10,9 @@ from support.waiting import until_async
 
 from knarr.control.client import Client, errors
 from knarr.ctl.client.config import render_config
+from knarr.ctl.kubectl.fastpath.delete import grace_s
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.main import run
-from knarr.ctl.verbs.fastpath.delete import grace_s
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod, Secret
 
 OBJECTS = {"web": ("default", "web"), "db": ("default", "db"), "far": ("kube-public", "web")}

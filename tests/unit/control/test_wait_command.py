@@ -3,7 +3,7 @@
 import asyncio
 
 from knarr.control.api.kinds import by_name
-from knarr.ctl.verbs.read.wait import until
+from knarr.ctl.kubectl.read.wait import until
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
 

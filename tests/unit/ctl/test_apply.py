@@ -11,11 +11,11 @@ from knarr.control.api.serialization.documents import Manifest, parse_manifests
 from knarr.control.apiserver.objects.patching import apply_patch
 from knarr.control.commands.apply import LAST_APPLIED, create_patch, set_last_applied
 from knarr.ctl.client.context import Context
+from knarr.ctl.kubectl.fastpath.client import uses_only
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.parser import read
 from knarr.ctl.main import ROOT, run
-from knarr.ctl.verbs.fastpath.client import uses_only
 
 
 def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from knarr.control.client import errors
+from knarr.ctl.kubectl.containers import attach_session
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.containers import attach_session
 
 
 class Server:

@@ -5,8 +5,8 @@ import json
 import pytest
 from support.memory_client import MemoryClient
 
+from knarr.ctl.kubectl.access.certificate import _decide, _record_revocations
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.access.certificate import _decide, _record_revocations
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 

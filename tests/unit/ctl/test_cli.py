@@ -18,13 +18,13 @@ from knarr.control.client.grpc_errors import NotGrpcServer
 from knarr.control.client.http.messages import Unreachable
 from knarr.ctl.client import target_flags
 from knarr.ctl.client.context import Context
+from knarr.ctl.kubectl.version import document
 from knarr.ctl.lib.errors import explain, report, unreachable
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.cli import Command
 from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.errors import NotRoot
 from knarr.ctl.main import ROOT, run
-from knarr.ctl.verbs.version import document
 from knarr.protos.knarr.cluster_pb2 import VersionResponse
 
 

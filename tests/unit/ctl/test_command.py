@@ -8,8 +8,8 @@ import yaml
 
 from knarr.control.api import errors
 from knarr.ctl.client.command import for_each
+from knarr.ctl.kubectl.common.bulk_write import write_each
 from knarr.ctl.lib.errors import CtlError, Failure, report
-from knarr.ctl.verbs.common.bulk_write import write_each
 
 
 async def test_an_object_that_the_server_refuses_does_not_stop_the_rest(capsys: pytest.CaptureFixture[str]) -> None:

@@ -18,5 +18,5 @@ def test_each_location_is_the_command_of_that_name():
 
 
 def test_a_location_of_another_command_is_reported():
-    commands = {"cordon": "knarr.ctl.verbs.nodes.cordon:uncordon", "run": "knarr.ctl.main:run"}
+    commands = {"cordon": "knarr.ctl.kubectl.nodes.cordon:uncordon", "run": "knarr.ctl.main:run"}
     assert dict(misplaced(Group("", commands))) == commands

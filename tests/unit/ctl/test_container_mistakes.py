@@ -6,7 +6,7 @@ import pytest
 
 from knarr.containers.image_names import similar_image
 from knarr.ctl.client.docker.hints import container_command, misplaced_flag
-from knarr.ctl.container.run import run
+from knarr.ctl.docker.container.run import run
 
 
 @pytest.mark.parametrize(

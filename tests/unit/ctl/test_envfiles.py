@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from knarr.ctl.client.docker import flags
+from knarr.ctl.kubectl.create.configuration import entries
 from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.create.configuration import entries
 
 CLEAN = "# who\n\nFIRST=1\n  TWO = \nBARE\n"
 LINES = ["FIRST=1", "TWO = ", "BARE"]

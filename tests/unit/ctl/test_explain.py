@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from knarr.ctl.kubectl.read.explain import _schema_lines
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
-from knarr.ctl.verbs.read.explain import _schema_lines
 
 
 @pytest.fixture

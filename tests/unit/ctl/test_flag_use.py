@@ -15,11 +15,11 @@ from itertools import takewhile
 from pathlib import Path
 
 from knarr import ctl
-from knarr.ctl.cri.options import with_template
+from knarr.ctl.crictl.options import with_template
+from knarr.ctl.kubectl.fastpath.client import fallback
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.upstream.choice import choose
 from knarr.ctl.main import ROOT
-from knarr.ctl.verbs.fastpath.client import fallback
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 

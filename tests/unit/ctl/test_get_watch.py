@@ -7,7 +7,7 @@ import pytest
 from knarr.control.api.kinds import by_name
 from knarr.control.client import errors
 from knarr.ctl.client.objects.resources import Request
-from knarr.ctl.verbs.read.get import _follow
+from knarr.ctl.kubectl.read.get import _follow
 
 
 @pytest.mark.parametrize(("in_manifest", "expected"), [("team", "team"), ("", "default")])

@@ -4,7 +4,7 @@ import pytest
 
 from knarr.cri_runtime.images.errors import ImageHasContainers, ImageInUse
 from knarr.cri_runtime.service.image_errors import ERROR_KEY
-from knarr.ctl.image.tags import _format_removal_error
+from knarr.ctl.docker.image.tags import _format_removal_error
 from knarr.rpc.blocking_client import CallFailed
 
 

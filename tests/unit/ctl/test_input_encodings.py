@@ -16,11 +16,11 @@ from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError, DockerfileError
 from knarr.ctl.client.images.credentials import read_config
 from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.kubectl.create.configuration import entries
+from knarr.ctl.kubectl.modify.patch import parse_patch
 from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.interpolation import parse_env_file
-from knarr.ctl.verbs.create.configuration import entries
-from knarr.ctl.verbs.modify.patch import parse_patch
 from knarr.formats.text import decode_source
 from knarr.formats.toml import load_toml
 

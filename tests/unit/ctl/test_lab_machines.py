@@ -12,6 +12,7 @@ import pytest
 from support.abilities import require_root
 from support.waiting import until
 
+from knarr.ctl.insight.history import merge_lab_events
 from knarr.ctl.lab import timeline
 from knarr.ctl.lab.cluster import Cluster
 from knarr.ctl.lab.commands import forward_port
@@ -22,7 +23,6 @@ from knarr.ctl.lab.timeline import Entry
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.main import run
-from knarr.ctl.verbs.insight.history import merge_lab_events
 from knarr.protos.knarr import insight_pb2 as pb
 
 PORT = 4000

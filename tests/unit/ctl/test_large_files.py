@@ -8,10 +8,10 @@ import pytest
 from support.pipes import pipe_with
 
 from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.kubectl.create.configuration import entries
+from knarr.ctl.kubectl.fastpath.files import manifests_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
-from knarr.ctl.verbs.create.configuration import entries
-from knarr.ctl.verbs.fastpath.files import manifests_of
 from knarr.storage.user_files import FileTooLarge, read_file
 
 MANIFEST = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}\n"

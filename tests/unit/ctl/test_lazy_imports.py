@@ -36,33 +36,33 @@ def modules_of(*args: str) -> set[str]:
 @pytest.mark.parametrize(
     ("words", "used", "unused"),
     [
-        ("--help", "click", "grpc asyncio google.protobuf ctl.container.group ctl.image.group"),
+        ("--help", "click", "grpc asyncio google.protobuf ctl.docker.container.group ctl.docker.image.group"),
         (
             "container ps",
-            "ctl.container.listing",
-            "click control protos google http ctl.container.create ctl.cri.containers grpc asyncio yaml",
+            "ctl.docker.container.listing",
+            "click control protos google http ctl.docker.container.create ctl.crictl.containers grpc asyncio yaml",
         ),
-        ("container run --help", "ctl.container.create", "ctl.container.listing grpc control.client"),
+        ("container run --help", "ctl.docker.container.create", "ctl.docker.container.listing grpc control.client"),
         (
             "container rm a",
-            "ctl.container.lifecycle",
+            "ctl.docker.container.lifecycle",
             "click ctl.client.docker.streams grpc asyncio control.client",
         ),
         (
             "image push a",
-            "ctl.image.transfer rpc.lite_protobuf",
-            "click google dataclasses inspect ctl.projects.build.commands ctl.cri asyncio json logging subprocess",
+            "ctl.docker.image.transfer rpc.lite_protobuf",
+            "click google dataclasses inspect ctl.projects.build.commands ctl.crictl asyncio json logging subprocess",
         ),
         ("image build .", "ctl.projects.build.commands rpc.lite_protobuf", "click google grpc asyncio"),
         (
             "image ls",
-            "ctl.image.listing",
-            "click google ctl.image.transfer ctl.cri.containers grpc asyncio",
+            "ctl.docker.image.listing",
+            "click google ctl.docker.image.transfer ctl.crictl.containers grpc asyncio",
         ),
         (
             "get pods -o yaml",
             "control.client protos.k8s.core_v1_pb2",
-            "click grpc asyncio logging yaml control.api.formats.jsonpath control.client.informer ctl.container "
+            "click grpc asyncio logging yaml control.api.formats.jsonpath control.client.informer ctl.docker.container "
             "protos.k8s.apps_v1_pb2 protos.cri aiohttp raftstore cri_runtime",
         ),
         (
@@ -71,18 +71,18 @@ def modules_of(*args: str) -> set[str]:
             "click grpc asyncio logging yaml protos.k8s.batch_v1_pb2",
         ),
         ("create job a --image=b", "protos.k8s.batch_v1_pb2", "click grpc asyncio yaml"),
-        ("create configmap a", "ctl.verbs.create.configuration", WRITE_UNUSED),
+        ("create configmap a", "ctl.kubectl.create.configuration", WRITE_UNUSED),
         ("scale deployment/a --replicas=1", "protos.k8s.apps_v1_pb2", f"{WRITE_UNUSED} fractions"),
         ("label pod a b=c", "protos.k8s.core_v1_pb2", WRITE_UNUSED),
-        ("patch pod a -p {}", "ctl.verbs.common.local_patch", WRITE_UNUSED),
-        ("set image pod/a b=c", "ctl.verbs.modify.set", WRITE_UNUSED),
+        ("patch pod a -p {}", "ctl.kubectl.common.local_patch", WRITE_UNUSED),
+        ("set image pod/a b=c", "ctl.kubectl.modify.set", WRITE_UNUSED),
         ("rollout status deployment/a", "protos.k8s.apps_v1_pb2", WRITE_UNUSED),
         ("cordon a", "ctl.client.objects.cordon", WRITE_UNUSED),
         ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.lib.console.streams"),
         ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
-        ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
+        ("version --client", "ctl.kubectl.version", "click grpc protos.k8s yaml"),
         ("up --help", "ctl.admin.up", "pyroute2 aiohttp"),
-        ("kind load image-archive /no/such.tar", "ctl.admin.kind.commands", "asyncio grpc google ctl.admin.up"),
+        ("kind load image-archive /no/such.tar", "ctl.kind.commands", "asyncio grpc google ctl.admin.up"),
     ],
 )
 def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> None:
@@ -97,13 +97,13 @@ def modules_after(statement: str) -> set[str]:
 
 
 def test_kind_loads_images_without_slow_modules() -> None:
-    assert not modules_after("import knarr.ctl.admin.kind.images") & {"asyncio", "grpc", "google", "knarr.ctl.admin.up"}
+    assert not modules_after("import knarr.ctl.kind.images") & {"asyncio", "grpc", "google", "knarr.ctl.admin.up"}
 
 
 def test_a_push_imports_no_slow_modules() -> None:
-    loaded = modules_after("import knarr.ctl.main, knarr.ctl.lib.errors, knarr.ctl.image.transfer") - modules_after(
-        "pass"
-    )
+    loaded = modules_after(
+        "import knarr.ctl.main, knarr.ctl.lib.errors, knarr.ctl.docker.image.transfer"
+    ) - modules_after("pass")
     external = {name for name in loaded if name.partition(".")[0] != "knarr"}
     assert external <= {"_socket", "_struct", "_types", "gc", "struct", "types"}
 

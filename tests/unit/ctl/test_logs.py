@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from knarr.ctl.verbs.containers import logs
+from knarr.ctl.kubectl.containers import logs
 from knarr.protos.knarr import stream_pb2 as stream
 
 REQUEST = stream.LogRequest(target=stream.ContainerRef(pod="web", container="c"))

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from knarr.control.api import errors
+from knarr.ctl.kubectl.modify.edit import merge_patch, save_on_failure
+from knarr.ctl.kubectl.modify.label import check_overwrites, outcome, split_changes
+from knarr.ctl.kubectl.workloads.run import apply_patch
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.modify.edit import merge_patch, save_on_failure
-from knarr.ctl.verbs.modify.label import check_overwrites, outcome, split_changes
-from knarr.ctl.verbs.workloads.run import apply_patch
 
 
 def test_edit_sends_only_what_the_user_changed() -> None:

@@ -9,8 +9,8 @@ import pytest
 from support.reservations import free_port
 
 from knarr.control.client import errors
+from knarr.ctl.kubectl.containers.port_forward import Forward, _listen, find_port, parse_forward
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.containers.port_forward import Forward, _listen, find_port, parse_forward
 
 
 class Server:

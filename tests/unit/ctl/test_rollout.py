@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
+from knarr.ctl.kubectl.common.rollout_status import REVISION, progress
+from knarr.ctl.kubectl.workloads.rollout.common import revision_of
+from knarr.ctl.kubectl.workloads.rollout.history import annotations_with, template_in
+from knarr.ctl.kubectl.workloads.rollout.status import progress_of_revision
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.common.rollout_status import REVISION, progress
-from knarr.ctl.verbs.workloads.rollout.common import revision_of
-from knarr.ctl.verbs.workloads.rollout.history import annotations_with, template_in
-from knarr.ctl.verbs.workloads.rollout.status import progress_of_revision
 
 
 @pytest.fixture

@@ -5,12 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from knarr.control.api.codec import from_json
+from knarr.ctl.kubectl.read.events import _table
 from knarr.ctl.lib import errors
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format, formatting, tabwriter
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.lib.sanitize import cell, printable
-from knarr.ctl.verbs.read.events import _table
 
 RED = "\x1b[31m"
 TITLE = "\x1b]0;mine\x07"

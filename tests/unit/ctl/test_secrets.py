@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from knarr.control.api.codec import DecodeError, from_json, from_yaml_documents
+from knarr.ctl.kubectl.access.config import without_secrets
+from knarr.ctl.kubectl.manifests.diff import hide_values
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.main import run
-from knarr.ctl.verbs.access.config import without_secrets
-from knarr.ctl.verbs.manifests.diff import hide_values
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 
 from knarr.ctl import main
 from knarr.ctl.client import target_flags
-from knarr.ctl.cri.group import settings_of
+from knarr.ctl.crictl.group import settings_of
 from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.lib.parsing.parser import UsageError
 from knarr.ctl.local.state.layout import Layout

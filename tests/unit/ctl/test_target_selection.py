@@ -22,9 +22,9 @@ from knarr.ctl.client.config import render_config
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.fast_config import access_of
 from knarr.ctl.client.kubeconfig import change
+from knarr.ctl.kubectl.common.raw import print_raw
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
-from knarr.ctl.verbs.common.raw import print_raw
 
 GRPC = "127.0.0.1:1"
 URL = "https://127.0.0.1:2"

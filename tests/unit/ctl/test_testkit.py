@@ -14,12 +14,7 @@ import pytest
 
 from knarr.control.api.codec import from_json
 from knarr.control.api.kinds import by_name
-from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.backup.images import share_images
-from knarr.ctl.testkit.cluster import TemporaryCluster
-from knarr.ctl.testkit.environment import client_environment
-from knarr.ctl.testkit.namespace import Namespace
-from knarr.ctl.verbs.read.readiness import (
+from knarr.ctl.kubectl.read.readiness import (
     READY,
     SETTLE_S,
     STABLE_S,
@@ -30,6 +25,11 @@ from knarr.ctl.verbs.read.readiness import (
     check_pod,
     check_target,
 )
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup.images import share_images
+from knarr.ctl.testkit.cluster import TemporaryCluster
+from knarr.ctl.testkit.environment import client_environment
+from knarr.ctl.testkit.namespace import Namespace
 from knarr.protos.k8s.core_v1_pb2 import Event, PersistentVolumeClaim, Pod
 from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass

@@ -4,8 +4,8 @@ import pytest
 from support.memory_client import MemoryClient
 
 from knarr.control.api.kinds import by_name
+from knarr.ctl.insight.undo import _execute, plan_undo
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.insight.undo import _execute, plan_undo
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim
 from knarr.protos.knarr.insight_pb2 import HistoryResponse, ObjectRef, Version
 

@@ -10,10 +10,10 @@ from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.kinds import KNOWN
 from knarr.control.commands.undo import reason_to_keep
 from knarr.ctl.dev.project.custom_kinds import _in_usual_versions
+from knarr.ctl.insight import undo
+from knarr.ctl.insight.undo_safety import find_survivor, list_contents
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import SUPPLIED
-from knarr.ctl.verbs.insight import undo
-from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret
 
 STATUS = "ctl-dev-shop-0123abcd"

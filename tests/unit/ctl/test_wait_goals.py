@@ -2,8 +2,8 @@
 
 import pytest
 
+from knarr.ctl.kubectl.read.wait import parse_goal
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.read.wait import parse_goal
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Pod, Secret
 
 CONDITIONS = [

@@ -15,8 +15,8 @@ from knarr.control.apiserver.store.compaction import KEY, Retention, run_compact
 from knarr.control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
 from knarr.control.client import Client
 from knarr.control.insight.changes import changes
+from knarr.ctl.insight import undo
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.insight import undo
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 from knarr.protos.knarr import cluster_pb2 as cluster
 from knarr.protos.knarr import insight_pb2 as pb

@@ -223,8 +223,8 @@ async def test_fast_path_commands_import_only_these_modules(state: Path) -> None
     assert {name for name in loaded if name.partition(".")[0] != "knarr"} == {
         *("_json", "_socket", "_ssl", "_struct", "_types", "gc", "struct", "types")
     }
-    others = [name for name in loaded if not name.startswith("knarr.ctl.verbs.fastpath")]
-    assert not [name for name in others if name.startswith(("knarr.ctl.verbs.", "knarr.protos.k8s"))]
+    others = [name for name in loaded if not name.startswith("knarr.ctl.kubectl.fastpath")]
+    assert not [name for name in others if name.startswith(("knarr.ctl.kubectl.", "knarr.protos.k8s"))]
 
 
 async def test_server_side_and_client_side_watches_print_the_same(

@@ -19,7 +19,7 @@ from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.overview import overview
 from knarr.control.insight.tree import tree
 from knarr.control.insight.why import why
-from knarr.ctl.verbs.insight.tree import render
+from knarr.ctl.insight.tree import render
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 

@@ -8,9 +8,9 @@ import pytest
 
 from knarr.control.api.pods.annotations import FILL_VOLUMES, NETWORK
 from knarr.control.kubelet.decisions.env import expand
-from knarr.ctl.compose.pods.export import Export
 from knarr.ctl.dev.targets.pods.compose import protections
 from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
+from knarr.ctl.docker.compose.pods.export import Export
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.convert import validation_errors
 from knarr.ctl.projects.compose.local import LocalConversion

@@ -8,10 +8,10 @@ from unittest.mock import MagicMock
 import pytest
 
 from knarr.containers.dev_projects import PROJECT_LABEL
-from knarr.ctl.compose.group import Session
-from knarr.ctl.compose.pods import engine_names
-from knarr.ctl.compose.pods.listing import Listing
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
+from knarr.ctl.docker.compose.group import Session
+from knarr.ctl.docker.compose.pods import engine_names
+from knarr.ctl.docker.compose.pods.listing import Listing
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.markers import PART_OF
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
@@ -76,7 +76,7 @@ def test_only_deployed_pods_take_precedence_over_the_engine(shop, kind, expected
 def test_volumes_left_on_pods_are_not_mistaken_for_a_project_on_the_engine(shop, monkeypatch, capsys):
     session = session_with(shop, [deployed(PersistentVolumeClaim, shop)], [("shop-a", "a")])
     engine = SimpleNamespace(client=session.client)
-    monkeypatch.setattr("knarr.ctl.compose.pods.lookup.find_engine", lambda *_: engine)
+    monkeypatch.setattr("knarr.ctl.docker.compose.pods.lookup.find_engine", lambda *_: engine)
     assert session.locate(session.project()) is None
     assert "ctl compose -p shop-a" in capsys.readouterr().err
 
@@ -89,6 +89,6 @@ def test_a_directory_that_is_deployed_from_manifests_causes_a_warning(shop, caps
 
 
 def test_other_projects_on_pods_do_not_make_a_command_load_most_of_ctl_dev():
-    program = "import sys, knarr.ctl.compose.pods.lookup; print(*sys.modules)"
+    program = "import sys, knarr.ctl.docker.compose.pods.lookup; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert not {"asyncio", "knarr.ctl.dev.project", "knarr.ctl.dev.targets.pods"}.intersection(modules)

@@ -10,16 +10,16 @@ from knarr.containers.dev_projects import Record, remove_record, write_record
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.encode import to_json
 from knarr.cri_runtime.engine.second_copies import missing_container_advice, second_copy_warnings
-from knarr.ctl.compose import group
-from knarr.ctl.compose.pods import lookup, manifests, one_off
-from knarr.ctl.compose.pods.choice import Copy, choose_place, find_copy, group_copies
-from knarr.ctl.compose.pods.project import PodProject
-from knarr.ctl.compose.pods.services import require_same_data, wait_for
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
 from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, project_id
 from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
+from knarr.ctl.docker.compose import group
+from knarr.ctl.docker.compose.pods import lookup, manifests, one_off
+from knarr.ctl.docker.compose.pods.choice import Copy, choose_place, find_copy, group_copies
+from knarr.ctl.docker.compose.pods.project import PodProject
+from knarr.ctl.docker.compose.pods.services import require_same_data, wait_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.projects.compose import labels

@@ -9,11 +9,11 @@ from support.memory_client import MemoryClient
 from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.api import errors
 from knarr.control.client.messages import Page
-from knarr.ctl.compose.pods import one_off
-from knarr.ctl.compose.pods.choice import Copy
-from knarr.ctl.compose.pods.project import PodProject
 from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.ownership import Mark
+from knarr.ctl.docker.compose.pods import one_off
+from knarr.ctl.docker.compose.pods.choice import Copy
+from knarr.ctl.docker.compose.pods.project import PodProject
 from knarr.ctl.lib.errors import CtlError
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod

@@ -2,9 +2,9 @@
 
 import pytest
 
-from knarr.ctl.compose.pods.manifests import one_off_objects
 from knarr.ctl.dev.plan.placement import choose_placement
 from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
+from knarr.ctl.docker.compose.pods.manifests import one_off_objects
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.watch.dependencies import awaited_build

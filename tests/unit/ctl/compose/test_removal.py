@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pytest
 from support.engine_resources import FilledEngine
 
-from knarr.ctl.compose import group, stop_commands
+from knarr.ctl.docker.compose import group, stop_commands
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
 from knarr.ctl.projects.compose.labels import PROJECT

@@ -6,9 +6,9 @@ from unittest.mock import MagicMock
 import pytest
 from support.memory_engine import MemoryEngine
 
-from knarr.ctl.compose import creation
-from knarr.ctl.compose.creation import Creation
-from knarr.ctl.compose.stop_commands import _is_owned
+from knarr.ctl.docker.compose import creation
+from knarr.ctl.docker.compose.creation import Creation
+from knarr.ctl.docker.compose.stop_commands import _is_owned
 from knarr.ctl.projects.compose.labels import LABEL, PROJECT
 from knarr.ctl.projects.engine.resources import SETTINGS_HASH, Drift, find_drift
 from knarr.ctl.projects.engine.up import Up

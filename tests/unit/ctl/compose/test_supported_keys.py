@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.compose import up_command
+from knarr.ctl.docker.compose import up_command
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose import build, convert, supported_keys
 from knarr.ctl.projects.compose.project import RESOURCES, replicas_of

@@ -10,7 +10,7 @@ import pytest
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import flags
 from knarr.ctl.client.docker.config import config_of
-from knarr.ctl.container.group import container
+from knarr.ctl.docker.container.group import container
 from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.lib.parsing.parser import UsageError, read
 from knarr.ctl.main import run

@@ -7,7 +7,7 @@ from collections import defaultdict
 import pytest
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.container import group, lifecycle, system, volume
+from knarr.ctl.docker.container import group, lifecycle, system, volume
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing.parser import read
 from knarr.ctl.main import ROOT

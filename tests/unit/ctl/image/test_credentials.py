@@ -10,7 +10,7 @@ from support.pipes import pipe_with
 
 from knarr.ctl.client.images.credentials import Login, all_logins, find_login
 from knarr.ctl.client.images.docker_config import with_proxies
-from knarr.ctl.image.credential_store import remove_login, store_login
+from knarr.ctl.docker.image.credential_store import remove_login, store_login
 from knarr.ctl.lib.errors import CtlError
 
 

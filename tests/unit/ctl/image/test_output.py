@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.ctl.compose import config_commands
+from knarr.ctl.docker.compose import config_commands
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.build.flags import read_agent, read_secret
 from knarr.ctl.projects.build.output import Output, parse_output, write_layout, write_stream

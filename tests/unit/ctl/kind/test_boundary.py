@@ -8,8 +8,8 @@ import pytest
 from knarr.containers.kind.boundary import find_ignored_files
 from knarr.containers.node_files import NodeFiles
 from knarr.control.kubelet.decisions.kind_needs import needs_of_pod
-from knarr.ctl.admin.kind.node_audit import explain_failure
-from knarr.ctl.admin.kind.node_commands import classify
+from knarr.ctl.kind.node_audit import explain_failure
+from knarr.ctl.kind.node_commands import classify
 from knarr.ctl.main import run
 from knarr.protos.k8s.core_v1_pb2 import Pod
 

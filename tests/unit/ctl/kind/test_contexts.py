@@ -6,8 +6,8 @@ from unittest.mock import MagicMock
 import pytest
 from support.reservations import reserve_port
 
-from knarr.ctl.admin.kind.contexts import check_replaceable, foreign_server
 from knarr.ctl.client.cluster_kubeconfig import extension
+from knarr.ctl.kind.contexts import check_replaceable, foreign_server
 from knarr.ctl.lib.errors import CtlError
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from knarr.ctl.admin.kind.control_plane import KUBERNETES_VARIABLE, choose_control_plane
-from knarr.ctl.admin.kind.translate import Plan
+from knarr.ctl.kind.control_plane import KUBERNETES_VARIABLE, choose_control_plane
+from knarr.ctl.kind.translate import Plan
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import NEWEST_TESTED, PROGRAMS
 from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, nearest_version

@@ -10,10 +10,10 @@ import pytest
 import yaml
 
 from knarr.control.client.kubeconfig import extension
-from knarr.ctl.admin.kind import config
-from knarr.ctl.admin.kind.contexts import foreign_server
-from knarr.ctl.admin.kind.docker_wrapper import parse_exec
-from knarr.ctl.admin.kind.translate import Host, translate, version_of
+from knarr.ctl.kind import config
+from knarr.ctl.kind.contexts import foreign_server
+from knarr.ctl.kind.docker_wrapper import parse_exec
+from knarr.ctl.kind.translate import Host, translate, version_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.layout import Layout

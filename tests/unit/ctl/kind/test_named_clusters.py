@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from knarr.containers.kind import REAL_KIND, differences
-from knarr.ctl.admin.kind import deletion, docker_wrapper, lifecycle
-from knarr.ctl.admin.kind.deletion import delete
-from knarr.ctl.admin.kind.node_containers import print_list
-from knarr.ctl.admin.kind.translate import Plan
+from knarr.ctl.kind import deletion, docker_wrapper, lifecycle
+from knarr.ctl.kind.deletion import delete
+from knarr.ctl.kind.node_containers import print_list
+from knarr.ctl.kind.translate import Plan
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
 from knarr.ctl.local.state import named_clusters, topology
@@ -128,7 +128,7 @@ def test_an_existing_cluster_keeps_its_ranges_and_its_nodes(changes):
 @pytest.mark.parametrize("line", ["-n other delete cluster", "delete -nother cluster", "--name=other delete cluster"])
 def test_a_name_may_precede_the_command(monkeypatch, line):
     deleted = []
-    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr("knarr.ctl.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", *line.split()])
     assert deleted == ["other"]
 
@@ -137,7 +137,7 @@ def test_deleting_all_clusters_spares_those_without_a_name(parent, monkeypatch):
     store(parent / "named", "named")
     store(parent / "unnamed", "")
     deleted = []
-    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
+    monkeypatch.setattr("knarr.ctl.kind.commands.delete", lambda name, kubeconfig: deleted.append(name))
     run(["kind", "delete", "clusters", "--all"])
     assert deleted == ["named"]
 
@@ -195,10 +195,10 @@ def test_a_host_path_that_cannot_be_created_is_named_before_anything_starts(comm
 
 @pytest.mark.parametrize("user", [0, 1000])
 def test_deleting_a_cluster_repeats_what_it_has_ignored(parent, monkeypatch, capsys, user):
-    monkeypatch.setattr("knarr.ctl.admin.kind.commands.rootless_user", lambda: user)
+    monkeypatch.setattr("knarr.ctl.kind.commands.rootless_user", lambda: user)
     store(parent / "kind", "kind")
     differences.record(parent / "kind/kubelet", ["a file has no effect"] * 2)
-    monkeypatch.setattr("knarr.ctl.admin.kind.commands.delete", lambda name, kubeconfig: None)
+    monkeypatch.setattr("knarr.ctl.kind.commands.delete", lambda name, kubeconfig: None)
     run(["kind", "delete", "cluster"])
     warning = capsys.readouterr().err.partition("needs the real kind:\n")[2]
     assert warning.startswith(f"  - a file has no effect\n{REAL_KIND}\n")

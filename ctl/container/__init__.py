@@ -1,8 +1,0 @@
-"""Implements ``ctl container``, a Docker-compatible command-line client for the Docker Engine API.
-
-Each command is imported on first use.
-"""
-
-from knarr.ctl.container.group import container
-
-__all__ = ["container"]

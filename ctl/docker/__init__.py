@@ -1,0 +1,1 @@
+"""The commands of docker, with Compose and buildx."""

@@ -1,0 +1,191 @@
+"""``ctl container system``: docker's ``df``, ``prune``, ``info`` and ``version``."""
+
+import json
+from typing import TYPE_CHECKING
+
+from knarr.ctl.client.docker import container_rows
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
+from knarr.ctl.client.images.docker_config import with_prune_filters
+from knarr.ctl.docker.container import volume
+from knarr.ctl.docker.container.group import engine_command
+from knarr.ctl.docker.container.lifecycle import PRUNE_FILTERS
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.lib.printing.formatting import ago
+from knarr.ctl.lib.printing.go_template import render
+from knarr.formats.units import human_size
+lazy from knarr.ctl.client.images.run_cache import prune_cache
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from knarr.containers.docker_responses import BuildCacheRecord, ContainerSummary, DiskUsage, ImageSummary
+
+COLUMNS = {"Type": "TYPE", "TotalCount": "TOTAL", "Active": "ACTIVE", "Size": "SIZE", "Reclaimable": "RECLAIMABLE"}
+DETAILS = {
+    "Images": ("REPOSITORY:TAG", "IMAGE ID", "CREATED", "SIZE", "SHARED SIZE", "CONTAINERS"),
+    "Containers": ("CONTAINER ID", "IMAGE", "COMMAND", "LOCAL VOLUMES", "SIZE", "CREATED", "STATUS", "NAMES"),
+    "Local Volumes": ("VOLUME NAME", "LINKS", "SIZE"),
+    "Build Cache": ("CACHE ID", "SIZE", "DESCRIPTION"),
+}
+
+system = cli.Group(
+    "Show and reclaim the disk space used by containers, images and volumes, and show engine information.",
+    {name: f"knarr.ctl.docker.container.system:{name}" for name in ("df", "info", "prune", "version")},
+)
+with_template = cli.option(
+    "-f", "--format", "form", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+)
+
+
+@engine_command("df", is_listing=True)
+def df(
+    client: Client,
+    verbose: bool = cli.option("-v", "--verbose", help="Show each image, container, volume and cached step."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
+) -> None:
+    """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
+    usage = client.disk_usage()
+    if not verbose:
+        cli.echo(docker_format.format_rows([_totals(kind, usage) for kind in DETAILS], form, COLUMNS), nl=False)
+    elif form:
+        _show(usage, form)
+    else:
+        for kind, titles in DETAILS.items():
+            cli.echo(f"{kind} space usage:\n\n{docker_format.table([titles, *_details(kind, usage)])}")
+
+
+def _totals(kind: str, usage: DiskUsage) -> dict[str, str]:
+    usages = _usages(kind, usage)
+    total = usage["LayersSize"] if kind == "Images" else sum(size for size, _ in usages)
+    free = sum(size for size, is_used in usages if not is_used)
+    if kind == "Images" and not any(is_used for _, is_used in usages):
+        free = total  # with the layers that they share
+    return {
+        "Type": kind,
+        "TotalCount": str(len(usages)),
+        "Active": str(sum(is_used for _, is_used in usages)),
+        "Size": human_size(total),
+        "Reclaimable": human_size(free) + (f" ({100 * free // total}%)" if total else ""),
+    }
+
+
+def _usages(kind: str, usage: DiskUsage) -> list[tuple[int, bool]]:
+    """Return (unshared bytes, whether in use) for each container, volume, cache record or image."""
+    if kind == "Containers":
+        active = ("running", "paused", "restarting")
+        return [(item.get("SizeRw") or 0, item["State"] in active) for item in usage["Containers"] or ()]
+    if kind == "Local Volumes":
+        volumes = (item["UsageData"] or {"Size": 0, "RefCount": 0} for item in usage["Volumes"] or ())
+        return [(max(item["Size"], 0), item["RefCount"] > 0) for item in volumes]
+    if kind == "Build Cache":
+        return [(0 if item.get("Shared") else item["Size"], item["InUse"]) for item in usage["BuildCache"] or ()]
+    return [(item["Size"] - max(item["SharedSize"], 0), item["Containers"] > 0) for item in usage["Images"] or ()]
+
+
+def _details(kind: str, usage: DiskUsage) -> list[list[str]]:
+    """Return the rows for one section of ``system df --verbose``."""
+    if kind == "Containers":
+        return [*map(_container_cells, usage["Containers"] or ())]
+    if kind == "Local Volumes":
+        return [[row["Name"], row["Links"], row["Size"]] for row in map(volume.row_of, usage["Volumes"] or ())]
+    if kind == "Build Cache":
+        return [*map(_cache_cells, usage["BuildCache"] or ())]
+    return [*map(_image_cells, usage["Images"] or ())]
+
+
+def _container_cells(container: ContainerSummary) -> list[str]:
+    row = container_rows.row_of({**container, "SizeRootFs": 0})
+    return [row[key] for key in ("ID", "Image", "Command", "LocalVolumes", "Size", "RunningFor", "Status", "Names")]
+
+
+def _cache_cells(record: BuildCacheRecord) -> list[str]:
+    return [record["ID"].rpartition(":")[2][:12], human_size(record["Size"]), record.get("Description", "")]
+
+
+def _image_cells(image: ImageSummary) -> list[str]:
+    name = (image["RepoTags"] or ["<none>:<none>"])[0]
+    short_id = image["Id"].rpartition(":")[2][:12]
+    sizes = [human_size(max(size, 0)) for size in (image["Size"], image["SharedSize"])]
+    return [name, short_id, ago(image["Created"] * 10**9), *sizes, str(image["Containers"])]
+
+
+@engine_command("prune")
+def prune(
+    client: Client,
+    every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
+    with_volumes: bool = cli.option("--volumes", help="Also remove unused anonymous volumes."),
+    filters: tuple[str, ...] = cli.option(
+        "--filter", multiple=True, metavar="KEY=VALUE", help="Filter by until or label; repeatable."
+    ),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
+    """Remove stopped containers, unused networks, dangling images and, without a filter, the build cache."""
+    filters = with_prune_filters(filters)
+    parsed = parse_filters(filters, PRUNE_FILTERS)
+    if with_volumes and "until" in parsed:
+        raise DaemonError('The "until" filter is not supported with "--volumes"')
+    targets = ["all stopped containers", "all networks not used by at least one container"]
+    targets += ["all anonymous volumes not used by at least one container"] if with_volumes else []
+    targets += ["all images without at least one container associated to them" if every else "all dangling images"]
+    targets += [] if filters else ["unused build cache"]
+    if not force and not confirm("This will remove:" + "".join(f"\n  - {target}" for target in targets) + "\n"):
+        return
+    response = client.prune("containers", filters=parsed)
+    print_deleted("Deleted Containers", response["ContainersDeleted"])
+    freed = response["SpaceReclaimed"]
+    print_deleted("Deleted Networks", client.prune("networks", filters=parsed)["NetworksDeleted"])
+    if with_volumes:
+        response = client.prune("volumes", filters=parsed)
+        print_deleted("Deleted Volumes", response["VolumesDeleted"])
+        freed += response["SpaceReclaimed"]
+    if not filters:
+        freed += client.prune("build", all=True)["SpaceReclaimed"] + prune_cache()
+    response = client.prune("images", filters=parsed | {"dangling": ["false" if every else "true"]})
+    deleted = [
+        f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
+    ]
+    print_prune_summary("Deleted Images", deleted, freed + response["SpaceReclaimed"])
+
+
+@engine_command("info")
+@with_template
+def info(client: Client, form: str) -> None:
+    """Display information about the engine and the host."""
+    document = client.get("/info")
+    _show(document, form)
+    if not form:
+        for warning in document.get("Warnings") or ():
+            cli.echo(warning, err=True)
+
+
+@engine_command("version")
+@with_template
+def version(client: Client, form: str) -> None:
+    """Show the versions of the engine and of its API."""
+    document = client.get("/version")
+    server = {**document, "APIVersion": document["ApiVersion"]}
+    client_keys = (
+        "Version",
+        "ApiVersion",
+        "APIVersion",
+        "GitCommit",
+        "Os",
+        "Arch",
+    )  # ctl is a part of the same release
+    document |= {"Server": server, "Client": {key: server[key] for key in client_keys}}  # as docker's templates expect
+    _show(document, form)
+
+
+def _show(document: Mapping[str, object], form: str) -> None:
+    """Print a document as JSON or through a template. By default, print only its string and integer fields."""
+    if form:
+        cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))
+        return
+    for name, value in document.items():
+        if type(value) in (str, int) and value != "":
+            cli.echo(f"{name}: {value}")

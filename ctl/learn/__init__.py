@@ -1,0 +1,1 @@
+"""The commands that go with the lessons and examples."""
