@@ -11,13 +11,13 @@ from knarr.ctl.client import warm
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.interrupts import keep_interrupts
-from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, option
-from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
+from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, load, option
+from knarr.ctl.lib.parsing.parser import UsageError
+from knarr.ctl.lib.parsing.program import Program
 from knarr.installation import imports
 lazy from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
-lazy from knarr.ctl.lib.errors import CtlError, report
+lazy from knarr.ctl.lib.errors import CtlError
 lazy from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
-lazy from knarr.ctl.lib.parsing.helptext import help_page
 lazy from knarr.ctl.local.state import unfinished
 lazy from knarr.ctl.local.state.named_clusters import state_dir_of
 lazy from knarr.ctl.plugins import exec_plugin, find_plugin
@@ -26,7 +26,7 @@ lazy from knarr.installation.release import release
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from typing import Any
 
 SECTIONS = {
@@ -250,12 +250,23 @@ ROOT = _Root(
 )
 
 
-def run(words: Sequence[str]) -> Any:
-    """Run a command line, and return the command's result. Errors propagate to the caller."""
-    if "--version" in words[:1]:
-        return echo(f"ctl version {release()} (knarr)")
-    try:
-        command, context, values = read(ROOT, words, Context)
+class _Ctl(Program):
+    root = ROOT
+    sections = SECTIONS
+
+    def run(self, words: Sequence[str], context_of: Callable[..., Any]) -> Any:
+        if "--version" in words[:1]:
+            return echo(f"ctl version {release()} (knarr)")
+        try:
+            return super().run(words, context_of)
+        except UsageError:
+            if words[0].startswith("-") or ROOT.find(words[0]):
+                raise
+            if not (plugin := find_plugin(words)):
+                raise
+            return exec_plugin(plugin)
+
+    def start(self, command: Command, context: Context, values: dict[str, Any]) -> Any:
         if context.cluster_name is not None:
             _select_cluster(context, context.cluster_name)
         if context.given_flags:
@@ -263,15 +274,27 @@ def run(words: Sequence[str]) -> Any:
             override_runtime_variable(context)
         _warn_of_interruptions(context)
         return command.run(context, **values)
-    except HelpRequested as request:
-        echo(help_of(request.path))
-        return None
-    except UsageError:
-        if words[0].startswith("-") or ROOT.find(words[0]):
-            raise
-        if not (plugin := find_plugin(words)):
-            raise
-        return exec_plugin(plugin)
+
+    def report(self, err: BaseException, words: Sequence[str]) -> int:
+        code = super().report(err, words)
+        if hint := advice_after_failure(words):  # the command line means something else in minikube or kind
+            echo(f"Hint: {hint}", err=True)
+        return code
+
+
+CTL = _Ctl()
+PROGRAMS = {
+    "docker": "knarr.ctl.docker.program:DOCKER",
+    "docker-compose": "knarr.ctl.docker.program:DOCKER_COMPOSE",
+    "kubectl": "knarr.ctl.kubectl.program:KUBECTL",
+    "kind": "knarr.ctl.kind.program:KIND",
+}
+"""The programs that ctl can stand in for, under their own names."""
+
+
+def run(words: Sequence[str]) -> Any:
+    """Run a command line of ctl, and return the command's result. Errors propagate to the caller."""
+    return CTL.run(words, Context)
 
 
 def _select_cluster(context: Context, name: str) -> None:
@@ -292,11 +315,11 @@ def _warn_of_interruptions(context: Context) -> None:
 
 def help_of(path: Sequence[str]) -> str:
     """Return the help page of the command at ``path``, such as ``["image", "ls"]``."""
-    return help_page(ROOT, path, SECTIONS)
+    return CTL.help_of(path)
 
 
-def main() -> None:
-    """Entry point of the console script.
+def main(name: str = "ctl") -> None:
+    """Entry point of the console script, and of the scripts that stand in for the ``PROGRAMS``.
 
     It exits without the interpreter's shutdown, which takes a fifth of a command's time. Everything is closed by then.
     """
@@ -304,8 +327,10 @@ def main() -> None:
     words = _utf8_arguments()
     imports.fail_after_upgrade()
     __import__("knarr.formats.limits")  # it raises the recursion limit, which a lazy import could do too late
-    if not _is_eager(words):
+    if not _is_eager(words if name == "ctl" else [name, *words]):
         imports.make_all_lazy()
+    if name != "ctl":
+        os._exit(exit_code_of(words, program=load(PROGRAMS[name])))
     os._exit(exit_code_of(words, warm.directory_for(words, ROOT.commands)))
 
 
@@ -328,7 +353,7 @@ def _is_eager(words: Sequence[str]) -> bool:
     return False
 
 
-def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
+def exit_code_of(words: Sequence[str], warm_directory: str = "", program: Program = CTL) -> int:
     """Run a command line, print any error, and return the exit code.
 
     If ``warm_directory`` is set, first try to run the command in the preloaded background process found there.
@@ -337,22 +362,15 @@ def exit_code_of(words: Sequence[str], warm_directory: str = "") -> int:
     try:
         code = warm.run(warm_directory, words) if warm_directory else None
         if code is None:
-            code = run(words)
+            code = program.run(words, Context)
         _flush()
     except BaseException as err:  # top level: every failure becomes one line and an exit code
-        code = report(err)
-        _suggest_alternative(words)
+        code = program.report(err, words)
     try:
         _flush()
     except OSError:  # reported already
         pass
     return code if isinstance(code, int) else 0
-
-
-def _suggest_alternative(words: Sequence[str]) -> None:
-    """After a failure, print a hint if the command line means something else in minikube or kind."""
-    if hint := advice_after_failure(words):
-        echo(f"Hint: {hint}", err=True)
 
 
 def _utf8_arguments() -> list[str]:

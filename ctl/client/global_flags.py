@@ -4,6 +4,7 @@ import os
 lazy from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing.program import Program
 lazy from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
 TYPE_CHECKING = False
@@ -39,6 +40,8 @@ class PathFlag:
 class GlobalFlags:
     """The global flags, which every command accepts."""
 
+    program = Program()
+    """The entrance through which the command was called."""
     config = PathFlag()
     """The config file."""
     state_dir = PathFlag()

@@ -12,10 +12,10 @@ Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 """Maps each heading of the main help page to its commands, with their import paths and summaries."""
 
 
-def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
-    """Return the help text for the command at ``path``, such as ``["image", "ls"]``. An empty path means ctl itself."""
+def help_page(root: Group, path: Sequence[str], sections: Sections | None, program: str) -> str:
+    """Return the help text for the command at ``path``, such as ``["image", "ls"]``. An empty path means the program."""
     settings: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
-    context = click.Context(_Page(root, "ctl", sections), info_name="ctl", **settings)
+    context = click.Context(_Page(root, program, sections), info_name=program, **settings)
     declared: Any = root
     for name in path:
         command = context.command.get_command(context, name)  # type: ignore[attr-defined]
@@ -63,7 +63,7 @@ class _Page(click.Group):
             return super().format_options(ctx, formatter)
         self.format_commands(ctx, formatter)
         formatter.write_paragraph()
-        return formatter.write_text("'ctl options' lists the options of all commands, such as --namespace.")
+        return formatter.write_text(f"'{self.name} options' lists the options of all commands, such as --namespace.")
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:

@@ -66,7 +66,9 @@ class HelpRequested(Exception):
         self.path = path
 
 
-def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> tuple[Command, Any, dict[str, Any]]:
+def read(
+    root: Group, words: Sequence[str], context_of: Callable[..., Any], program: str = "ctl"
+) -> tuple[Command, Any, dict[str, Any]]:
     """Parse a command line, and return the command, its context object and its parameter values.
 
     ``context_of`` creates the context from the global options. Global options may also follow a command, unless the
@@ -86,7 +88,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
             if not rest:
                 raise HelpRequested
             _enter(command, root, context, raw, rest[0])
-            command = _find(command, rest[0], path)
+            command = _find(command, rest[0], path, program)
             context.command_path = path
             options_first = isinstance(command, Group) or command.options_first
             rest = rest[1:]
@@ -101,7 +103,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
                     context.given_flags.append(option.name)
         return command, context, _values(command.parameters, raw, rest)
     except UsageError as err:
-        raise _with_hint(err, command, path) from None
+        raise _with_hint(err, command, path, program) from None
     except HelpRequested:
         raise HelpRequested(*path) from None
 
@@ -134,18 +136,18 @@ def _enter(group: Group, root: Group, context: object, raw: RawValues, name: str
         raise UsageError(f"{group_options[0].names[0]} must follow {name}, or be used without it")
 
 
-def _find(group: Group, name: str, path: list[str]) -> Command | Group:
+def _find(group: Group, name: str, path: list[str], program: str) -> Command | Group:
     """Look up a subcommand and append its name to ``path``. Raises UsageError if it is unknown."""
     command = group.find(name)
     if command is None:
         known = [candidate for candidate in (*group.commands, *group.aliases) if not candidate.startswith("_")]
         hint = _replacement_hint(path, name) or _suggestion(name, known)
-        raise UsageError(f'unknown command "{name}" for "{" ".join(["ctl", *path])}"{hint}')
+        raise UsageError(f'unknown command "{name}" for "{" ".join([program, *path])}"{hint}')
     path.append(group.aliases.get(name, name))
     return command
 
 
-def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -> UsageError:
+def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str], program: str) -> UsageError:
     """Add the help command to the error message, and set the exit code of ``command``."""
     if isinstance(err, UnknownOption) and (hint := _option_hint(command, path, err.name)):
         err = UnknownOption(err.name, hint)
@@ -153,7 +155,7 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str]) -
     if path == ["run"] and (lacks_image or isinstance(err, UnknownOption)):
         err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
     flag = "--help" if "-h" in _names(command.parameters) else "-h"
-    hinted = UsageError(f"{err}\nSee '{' '.join(['ctl', *path])} {flag}' for help and examples")
+    hinted = UsageError(f"{err}\nSee '{' '.join([program, *path])} {flag}' for help and examples")
     hinted.code = getattr(command, "usage_code", 1)
     return hinted
 
