@@ -11,7 +11,7 @@ from typing import Any
 
 from knarr.ctl import main
 from knarr.ctl.lib.parsing.cli import Group
-from knarr.ctl.lib.parsing.helptext import global_options, help_page
+from knarr.ctl.lib.parsing.helptext import global_options
 
 DIRECTORY = Path(__file__).parents[1] / "docs/reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
@@ -44,7 +44,7 @@ def commands_page() -> str:
 
 def _command_sections(path: list[str], command: Any) -> Iterator[str]:
     yield f"{'###' if len(path) == 1 else '####'} ctl {' '.join(path)}"
-    text = re.sub(r"\n  -h, --help .*", "", help_page(main.ROOT, path, main.SECTIONS))  # the page mentions it once
+    text = re.sub(r"\n  -h, --help .*", "", main.help_of(path))  # the page mentions it once
     text = re.sub(r"\n\nOptions:(?=\n\n|\Z)", "", text)
     yield f"```text\n{text}\n```"
     if isinstance(command, Group):

@@ -13,7 +13,7 @@ Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 
 
 def help_page(root: Group, path: Sequence[str], sections: Sections | None, program: str) -> str:
-    """Return the help text for the command at ``path``, such as ``["image", "ls"]``. An empty path means the program."""
+    """Return the help text for the command at ``path``, such as ``["image", "ls"]``. An empty one means the program."""
     settings: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
     context = click.Context(_Page(root, program, sections), info_name=program, **settings)
     declared: Any = root
