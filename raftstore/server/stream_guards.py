@@ -33,7 +33,10 @@ async def while_running(member: Member) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def while_leader_known(member: Member) -> AsyncIterator[None]:
-    """Interrupt the block with NoLeader if the member has no leader for several election timeouts."""
+    """Interrupt the block with NoLeader if the member has no leader for several election timeouts.
+
+    Raises NoLeader instead of running the block if the member has no leader, and gets none within one election timeout.
+    """
 
     async def guard() -> None:
         missed = 0
@@ -44,5 +47,12 @@ async def while_leader_known(member: Member) -> AsyncIterator[None]:
             missed = 0 if member.node.leader else missed + 1
         raise NoLeader("this member lost its leader")
 
+    # The clients of a stopping leader may arrive before its successor's first message, and etcdctl would not try again.
+    for _ in range(0 if member.node.leader else member.config.election_ticks):
+        await asyncio.sleep(member.config.heartbeat_interval_ms / 1000)
+        if member.node.leader:
+            break
+    if not member.node.leader:
+        raise NoLeader("this member knows no leader")
     async with background(guard()):
         yield

@@ -14,7 +14,7 @@ import grpc
 
 from knarr.concurrency.tasks import TaskGroup
 from knarr.protos.etcd import rpc_pb2 as pb
-from knarr.raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
+from knarr.raftstore.errors import EtcdError, InvariantBroken, LearnerOnly
 from knarr.raftstore.identity import ANONYMOUS, Identity
 from knarr.raftstore.limits import RECEIVE_OVERHEAD_BYTES, WATCH_OUTBOX_BYTES_MAX
 from knarr.raftstore.member import Member
@@ -46,8 +46,6 @@ def add_watch(member: Member, server: grpc.aio.Server) -> None:
                 if not requires_leader(context):
                     await stream.serve(requests, context)
                     return
-                if not member.node.leader:
-                    raise NoLeader("this member knows no leader")
                 async with while_leader_known(member):
                     await stream.serve(requests, context)
         except EtcdError as err:
