@@ -118,7 +118,7 @@ def test_a_local_node_port_gives_pods_of_other_nodes_only_its_own_backends(clust
     manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     cluster.ctl("apply", "-f", "-", stdin=manifest)
     cluster.ctl("rollout", "status", "daemonset/local", "--timeout=90s")
-    first, second = cluster.get("pods", "-l", "app=local")["items"]
+    first, second = sorted(cluster.get("pods", "-l", "app=local")["items"], key=lambda pod: pod["spec"]["nodeName"])
     port = cluster.get("service", "local")["spec"]["ports"][0]["nodePort"]
 
     def backends(client: dict, target: dict) -> list[str]:
@@ -130,7 +130,7 @@ def test_a_local_node_port_gives_pods_of_other_nodes_only_its_own_backends(clust
     for client, target in ((first, second), (second, first)):
         until(lambda client=client: {*backends(client, client)} == {*nodes})  # its own node is not external
         until(lambda client=client, target=target: backends(client, target) == [target["spec"]["nodeName"]] * 4)
-    assert {fetch(f"{second['status']['hostIP']}:{port}") for _ in range(4)} == {nodes[1]}  # the host is another node
+    assert {fetch(f"{second['status']['hostIP']}:{port}") for _ in range(4)} == {nodes[1]}  # the host is the first node
     only_first = {"spec": {"selector": {"only": "this"}}}
     cluster.ctl("label", "pod", first["metadata"]["name"], "only=this")
     cluster.ctl("patch", "service", "local", "-p", json.dumps(only_first))
