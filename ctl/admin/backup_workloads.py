@@ -7,9 +7,9 @@ from http import HTTPStatus
 
 from knarr.control.api.errors import ApiError
 from knarr.control.api.meta import is_deleting
-from knarr.ctl.client.docker.activation import ensure_engine
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.activation import ensure_engine
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster

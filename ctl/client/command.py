@@ -24,7 +24,7 @@ from knarr.ctl.lib.parsing.flags import (
 )
 from knarr.rpc.blocking_client import run_blocking
 lazy from knarr.ctl.client.advice import for_engine
-lazy from knarr.ctl.client.docker import engine, hints
+lazy from knarr.ctl.client.engine import api, hints
 lazy from knarr.ctl.client.objects.manifests import Kustomization
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def _container_hint(context: Context, verb: str, values: dict[str, Any]) -> Iter
         command = ""
         with suppress(CtlError, OSError):
             if (isinstance(err, NoCluster) or context.is_own_cluster()) and (path := context.listening_engine_socket()):
-                command = hints.container_command(engine.Client(path), verb, flags * (verb != "attach"), words)
+                command = hints.container_command(api.Client(path), verb, flags * (verb != "attach"), words)
         if not command:
             raise
         code = report(err)

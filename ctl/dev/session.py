@@ -9,7 +9,7 @@ from knarr.containers.dev_projects import claim_notice
 from knarr.control.client import Client
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.engine import connect
+from knarr.ctl.client.engine.api import connect
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.dev.display.dashboard import Dashboard

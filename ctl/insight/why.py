@@ -20,17 +20,18 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
 from knarr.ctl.client.objects.explanations import explain_object
 from knarr.ctl.client.objects.pods import WORKLOADS, resolve_object
+from knarr.ctl.client.objects.references import reference
 from knarr.ctl.client.objects.resources import full_name, parse_requests
-from knarr.ctl.insight.history import reference, url_line
+from knarr.ctl.insight.history import url_line
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.messages import columns_of
 from knarr.ctl.lib.parsing import cli
 from knarr.protos.knarr import insight_pb2 as pb
 from knarr.rpc.blocking_client import run_blocking
 lazy from knarr.control.api.gateway import names
-lazy from knarr.ctl.client.docker import why as why_containers
-lazy from knarr.ctl.client.docker.engine import Client as Engine
-lazy from knarr.ctl.client.docker.engine import connect
+lazy from knarr.ctl.client.engine import why as why_containers
+lazy from knarr.ctl.client.engine.api import Client as Engine
+lazy from knarr.ctl.client.engine.api import connect
 
 LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
 """The kinds in which a bare name is looked up, after pods."""

@@ -8,7 +8,7 @@ from knarr.control.api import meta
 from knarr.control.client import Client
 from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker import engine
+from knarr.ctl.client.engine import api as engine
 from knarr.ctl.client.objects.pods import WORKLOADS, container_of, resolve_object, selector_text
 from knarr.ctl.intercept.rules import ServicePort
 from knarr.ctl.intercept.runtimes import Runtimes

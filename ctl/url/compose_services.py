@@ -8,9 +8,9 @@ from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.client import errors
 from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker import why
-from knarr.ctl.client.docker.engine import Client, connect
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine import why
+from knarr.ctl.client.engine.api import Client, connect
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.urls.container import published_targets
 from knarr.ctl.client.urls.lookup import forwarder_report_dir, wait_for_urls
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target, Url

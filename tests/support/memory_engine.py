@@ -3,7 +3,7 @@
 import os
 from copy import deepcopy
 
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.errors import DaemonError
 
 
 class MemoryEngine:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from knarr.ctl.client.docker.engine import Client, path_of
+from knarr.ctl.client.engine.api import Client, path_of
 from knarr.ctl.client.urls.model import NotReady, Socket, Target, scheme_of, speaks_http
 from knarr.ctl.lib.errors import CtlError
 from knarr.network.forwarded_ports import ANY

@@ -16,7 +16,7 @@ from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local, proxy_requ
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 lazy from knarr.control.client import errors
-lazy from knarr.ctl.client.docker.engine import connect, path_of
+lazy from knarr.ctl.client.engine.api import connect, path_of
 lazy from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
 lazy from knarr.ctl.client.objects.resources import one_object
 lazy from knarr.ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests

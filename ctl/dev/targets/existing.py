@@ -12,8 +12,8 @@ from knarr.control.client import Client
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.engine import connect
-from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.client.engine.api import connect
+from knarr.ctl.client.engine.streams import execute
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.ctl.client.docker.prompts import confirm
 from knarr.ctl.docker.compose.group import SERVICES, TIMEOUT, Session
+from knarr.ctl.docker.prompts import confirm
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.containers.dev_projects import find_record
 from knarr.ctl.client.advice import flags_repeated, suggest
-from knarr.ctl.client.docker.engine import Client, connect
+from knarr.ctl.client.engine.api import Client, connect
 from knarr.ctl.docker.compose.pods.engine_names import name_with_namespace, running_projects
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from knarr.ctl.client.docker import pull as transfers
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine import pull as transfers
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.docker.compose.group import PROGRESS, SERVICES, Session, compose_command
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.flags import read_agent, read_build_args

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from knarr.ctl.client.advice import suggest
-from knarr.ctl.client.docker.container_rows import format_address, row_of
-from knarr.ctl.client.docker.prompts import parse_filters
+from knarr.ctl.client.engine.container_rows import format_address, row_of
 from knarr.ctl.docker.compose.group import INDEX, SERVICES, Session, compose_command, of_services, print_lines
+from knarr.ctl.docker.prompts import parse_filters
 from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli

@@ -7,12 +7,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from knarr.ctl.client.docker.errors import errors_about
-from knarr.ctl.client.docker.flags import parse_env
-from knarr.ctl.client.docker.hints import misplaced_flag
-from knarr.ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
+from knarr.ctl.client.engine.errors import errors_about
+from knarr.ctl.client.engine.hints import misplaced_flag
+from knarr.ctl.client.engine.streams import attach, console_size, execute, removed_if_interrupted
 from knarr.ctl.docker.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
 from knarr.ctl.docker.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
+from knarr.ctl.docker.flags import parse_env
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli

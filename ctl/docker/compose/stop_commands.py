@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from knarr.ctl.client.docker.prompts import confirm
 from knarr.ctl.docker.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
+from knarr.ctl.docker.prompts import confirm
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.compose.labels import PROJECT

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.docker.compose.creation import CREATION, WAITING, Creation
 from knarr.ctl.docker.compose.group import Session, compose_command
 from knarr.ctl.lib.errors import fail

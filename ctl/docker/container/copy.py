@@ -12,11 +12,11 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from knarr.ctl.client.docker.changes import changes_option
-from knarr.ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.files import ContainerFiles
-from knarr.ctl.docker.container.group import engine_command
+from knarr.ctl.client.engine.api import CHUNK_BYTES, Client, Response, path_of
+from knarr.ctl.client.engine.errors import DaemonError
+from knarr.ctl.client.engine.files import ContainerFiles
+from knarr.ctl.docker.changes import changes_option
+from knarr.ctl.docker.command import engine_command
 from knarr.ctl.lib.console.fd_output import write_all
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.container_paths import Found

@@ -5,15 +5,15 @@ from operator import call
 from pathlib import Path
 from typing import Any
 
-from knarr.ctl.client.docker import hints
-from knarr.ctl.client.docker.config import config_of, limits_of
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine import hints
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import PLATFORM, with_proxies
-from knarr.ctl.docker.container.group import engine_command, for_each_named, names_of
+from knarr.ctl.docker.command import engine_command, for_each_named, names_of
+from knarr.ctl.docker.container.config import config_of, limits_of
 from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
-lazy from knarr.ctl.client.docker.pull import pull, with_default_tag
+lazy from knarr.ctl.client.engine.pull import pull, with_default_tag
 
 
 def integer(text: str, bits: int = 32) -> int:

@@ -1,10 +1,10 @@
 """``ctl container stop``, ``restart``, ``kill``, ``pause``, ``unpause``, ``wait``, ``rename``, ``rm`` and ``prune``."""
 
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import with_prune_filters
-from knarr.ctl.docker.container.group import engine_command, for_each, for_each_named, names_of
+from knarr.ctl.docker.command import engine_command, for_each, for_each_named, names_of
+from knarr.ctl.docker.prompts import confirm, parse_filters, print_prune_summary
 from knarr.ctl.lib.parsing import cli
 
 PRUNE_FILTERS = ("label", "label!", "until")

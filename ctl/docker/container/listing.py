@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from knarr.ctl.client.docker.container_rows import format_address, row_of
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.prompts import parse_filters
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.container_rows import format_address, row_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.container.group import engine_command, names_of, show_documents
+from knarr.ctl.docker.command import engine_command, names_of, show_documents
+from knarr.ctl.docker.prompts import parse_filters
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import docker_format

@@ -3,11 +3,12 @@
 from functools import partial
 from typing import Any
 
-from knarr.ctl.client.docker import flags, hints, streams
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine import hints, streams
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.errors import DaemonError
+from knarr.ctl.docker import flags
+from knarr.ctl.docker.command import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
 from knarr.ctl.docker.container.create import OPTIONS, create_container
-from knarr.ctl.docker.container.group import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
 from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
@@ -132,7 +133,7 @@ def exec_(
     """
     if options["workdir"] and not options["workdir"].startswith("/"):
         fail(f"the working directory '{options['workdir']}' is invalid, it needs to be an absolute path")
-    flags.parse_detach_keys(keys)
+    streams.parse_detach_keys(keys)
     streams.require_terminal(options["interactive"] and not detach, options["tty"])
     config = {
         "Cmd": options["words"],

@@ -4,11 +4,11 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker.container_rows import name_of
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.container_rows import name_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.container.group import engine_command
+from knarr.ctl.docker.command import engine_command
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.docker_format import format_rows, table
 from knarr.formats.units import human_size

@@ -1,5 +1,1 @@
-"""Implements ``ctl image``, the Docker-style image commands. Each command is imported on first use."""
-
-from knarr.ctl.docker.image.group import image
-
-__all__ = ["image"]
+"""The commands of ``docker image``. They use the runtime's image service, which needs no running engine."""

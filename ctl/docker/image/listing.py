@@ -8,7 +8,7 @@ from knarr.containers.image_names import familiar
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.image.group import filter_option
+from knarr.ctl.docker.image.command import filter_option
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import zero_values

@@ -8,7 +8,7 @@ from knarr.containers.image_names import familiar
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import with_prune_filters
-from knarr.ctl.docker.image.group import filter_option
+from knarr.ctl.docker.image.command import filter_option
 from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.formats.units import human_size

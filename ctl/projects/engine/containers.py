@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, Any
 
-from knarr.ctl.client.docker.container_rows import name_of
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError, errors_about
-from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.container_rows import name_of
+from knarr.ctl.client.engine.errors import DaemonError, errors_about
+from knarr.ctl.client.engine.streams import execute
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
 from knarr.ctl.projects.compose.model import (

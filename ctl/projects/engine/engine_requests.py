@@ -11,7 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from knarr.ctl.client.docker.config import BIND_RECURSIVE
+from knarr.ctl.client.engine.api import BIND_RECURSIVE
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.labels import DEPENDS_ON, DIRECTORY, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
 from knarr.ctl.projects.compose.model import (

@@ -4,9 +4,9 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError, errors_about
-from knarr.ctl.client.docker.pull import pull
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError, errors_about
+from knarr.ctl.client.engine.pull import pull
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
 from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.build import build

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from knarr.containers.crilog import stamp_ns
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.labels import PROJECT

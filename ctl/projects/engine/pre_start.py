@@ -4,7 +4,7 @@ import threading
 from collections.abc import Collection
 from contextlib import suppress
 
-from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose.labels import HOOK, PROJECT, SERVICE
 from knarr.ctl.projects.progress import report_output

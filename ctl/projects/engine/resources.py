@@ -7,7 +7,7 @@ from enum import Enum, auto
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.model import ResourceKind

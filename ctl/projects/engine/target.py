@@ -5,10 +5,10 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.files import ContainerFiles
-from knarr.ctl.client.docker.streams import execute
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
+from knarr.ctl.client.engine.files import ContainerFiles
+from knarr.ctl.client.engine.streams import execute
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of, run_hooks, stop_container

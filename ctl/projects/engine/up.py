@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
 from knarr.containers import id_sharing
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import errors_about
-from knarr.ctl.client.docker.hints import with_similar_image
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import errors_about
+from knarr.ctl.client.engine.hints import with_similar_image
 from knarr.ctl.client.images.docker_config import with_proxies
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail

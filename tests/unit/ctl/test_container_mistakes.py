@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from knarr.containers.image_names import similar_image
-from knarr.ctl.client.docker.hints import container_command, misplaced_flag
+from knarr.ctl.client.engine.hints import container_command, misplaced_flag
 from knarr.ctl.docker.container.run import run
 
 

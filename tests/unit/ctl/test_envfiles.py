@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.ctl.client.docker import flags
+from knarr.ctl.docker import flags
 from knarr.ctl.kubectl.create.configuration import entries
 from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import CtlError

@@ -36,7 +36,7 @@ def modules_of(*args: str) -> set[str]:
 @pytest.mark.parametrize(
     ("words", "used", "unused"),
     [
-        ("--help", "click", "grpc asyncio google.protobuf ctl.docker.container.group ctl.docker.image.group"),
+        ("--help", "click", "grpc asyncio google.protobuf ctl.docker.command ctl.docker.image.command"),
         (
             "container ps",
             "ctl.docker.container.listing",
@@ -46,14 +46,14 @@ def modules_of(*args: str) -> set[str]:
         (
             "container rm a",
             "ctl.docker.container.lifecycle",
-            "click ctl.client.docker.streams grpc asyncio control.client",
+            "click ctl.client.engine.streams grpc asyncio control.client",
         ),
         (
             "image push a",
             "ctl.docker.image.transfer rpc.lite_protobuf",
-            "click google dataclasses inspect ctl.projects.build.commands ctl.crictl asyncio json logging subprocess",
+            "click google dataclasses inspect ctl.docker.image.build ctl.crictl asyncio json logging subprocess",
         ),
-        ("image build .", "ctl.projects.build.commands rpc.lite_protobuf", "click google grpc asyncio"),
+        ("image build .", "ctl.docker.image.build rpc.lite_protobuf", "click google grpc asyncio"),
         (
             "image ls",
             "ctl.docker.image.listing",

@@ -6,7 +6,7 @@ from knarr.control.api import errors
 from knarr.control.client import Client
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker import engine
+from knarr.ctl.client.engine.api import Client as Engine
 from knarr.ctl.dev.targets.copy_back.transfer import Container, Result
 from knarr.ctl.dev.targets.pods.tracker import main_container
 from knarr.ctl.lib.console.streams import exec_with_files
@@ -38,7 +38,7 @@ def in_pod(context: Context, pod: Pod) -> Container:
     return Container(run, [mount.mountPath for mount in spec.volumeMounts])
 
 
-def on_engine(client: engine.Client, container: containers.Container) -> Container:
+def on_engine(client: Engine, container: containers.Container) -> Container:
     """Return an adapter that runs commands in a Compose container."""
 
     def run(command: list[str], sink: BinaryIO) -> Result:

@@ -18,9 +18,9 @@ from knarr.control.insight.health.states import State as HealthState
 from knarr.control.insight.interceptions import is_placeholder
 from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker import why
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine import why
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.urls.browser import browser_url
 from knarr.ctl.client.urls.container import published_targets
 from knarr.ctl.client.urls.lookup import forwarder_report_dir

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from knarr.ctl.client.advice import suggest
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.engine import decisions

@@ -6,7 +6,7 @@ The engine has no namespaces, so ``ctl dev -n staging`` renames the project "sho
 from pathlib import Path
 
 from knarr.containers.dev_projects import PROJECT_LABEL
-from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import containers_of
 lazy from knarr.ctl.dev.targets.origin import project_id

@@ -13,7 +13,7 @@ from knarr.containers.image_replication import is_knarr_runtime
 from knarr.cri_runtime.pod.extensions import EXEC, OPEN_IMMEDIATELY, TERMINAL_SIZE
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.streams import code_of_failed_start
+from knarr.ctl.client.engine.streams import code_of_failed_start
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.targets.copy_back.containers import in_pod
 from knarr.ctl.dev.targets.copy_back.paths import find_synced_paths

@@ -14,7 +14,7 @@ from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
 from knarr.cri_runtime.engine.model.record import Container, Port
 from knarr.cri_runtime.engine.networks import bridges, definition, endpoints, files, ports
 from knarr.cri_runtime.engine.networks.definition import Network
-from knarr.ctl.docker.container.network import pools
+from knarr.ctl.docker.network import pools
 from knarr.ctl.lib.errors import CtlError
 from knarr.formats.go_json import conform, decode
 from knarr.linux.port_holder import Holder

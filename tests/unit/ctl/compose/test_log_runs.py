@@ -7,7 +7,7 @@ import pytest
 
 from knarr.cri_runtime.engine.filters import parse_time
 from knarr.cri_runtime.engine.streams.logs import LogOptions
-from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.projects.compose.labels import PROJECT
 from knarr.ctl.projects.engine.logs import Logs
 

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.docker.compose import up_command
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose import build, convert, supported_keys

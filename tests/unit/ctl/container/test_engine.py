@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from knarr.ctl.client.docker.engine import Client, Response
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import Client, Response
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.errors import CtlError
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker import flags
-from knarr.ctl.client.docker.config import config_of
-from knarr.ctl.docker.container.group import container
+from knarr.ctl.client.engine.streams import parse_detach_keys
+from knarr.ctl.docker import flags
+from knarr.ctl.docker.container.config import config_of
+from knarr.ctl.docker.tree import ctl_container as container
 from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.lib.parsing.parser import UsageError, read
 from knarr.ctl.main import run
@@ -162,9 +163,9 @@ def test_unusual_numbers_are_rejected_without_a_traceback(flag: str, text: str) 
 
 
 def test_detach_keys() -> None:
-    assert flags.parse_detach_keys("ctrl-p,ctrl-q,a") == b"\x10\x11a"
+    assert parse_detach_keys("ctrl-p,ctrl-q,a") == b"\x10\x11a"
     with pytest.raises(CtlError, match="invalid detach keys"):
-        flags.parse_detach_keys("ctrl-1")
+        parse_detach_keys("ctrl-1")
 
 
 def test_usage_errors_of_run_exit_with_125() -> None:

@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from knarr.ctl.client.docker.container_rows import name_of, ports_text
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.streams import code_of_failed_start
+from knarr.ctl.client.engine.container_rows import name_of, ports_text
+from knarr.ctl.client.engine.errors import DaemonError
+from knarr.ctl.client.engine.streams import code_of_failed_start
 from knarr.ctl.docker.container.copy import destination, split
-from knarr.ctl.docker.container.logs import event_text
 from knarr.ctl.docker.container.stats import usage_row
+from knarr.ctl.docker.events import event_text
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.printing import go_template
 from knarr.ctl.lib.printing.docker_format import table

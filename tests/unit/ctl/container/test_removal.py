@@ -7,7 +7,9 @@ from collections import defaultdict
 import pytest
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.docker.container import group, lifecycle, system, volume
+from knarr.ctl.docker import command as group
+from knarr.ctl.docker import system, volume
+from knarr.ctl.docker.container import lifecycle
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing.parser import read
 from knarr.ctl.main import ROOT

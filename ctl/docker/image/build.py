@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.flags import parse_size
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.docker.flags import parse_size
 from knarr.ctl.lib.console.progress import Steps
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli

@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.flags import parse_pairs
-from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.client.images.docker_config import preference, with_prune_filters
-from knarr.ctl.docker.container.group import engine_command, for_each_named, show_documents
+from knarr.ctl.docker.command import engine_command, for_each_named, show_documents
+from knarr.ctl.docker.flags import parse_pairs
+from knarr.ctl.docker.prompts import confirm, parse_filters, print_prune_summary
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
 from knarr.formats.units import human_size
@@ -18,11 +18,6 @@ COLUMNS = {"Driver": "DRIVER", "Name": "VOLUME NAME"}
 FILTERS = ("dangling", "driver", "label", "name")
 PRUNE_FILTERS = ("all", "label", "label!")
 
-volume = cli.Group(
-    "Manage volumes: directories that outlive the containers that mount them.",
-    {name: f"knarr.ctl.docker.container.volume:{name}" for name in ("create", "inspect", "ls", "prune", "rm")},
-    {"list": "ls", "remove": "rm"},
-)
 names_of = cli.argument("names", nargs=-1, required=True, metavar="VOLUME...")
 
 

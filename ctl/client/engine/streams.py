@@ -8,9 +8,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from knarr.ctl.client.docker.engine import Client, Response, path_of
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.flags import parse_detach_keys
+from knarr.ctl.client.engine.api import Client, Response, path_of
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference
 from knarr.ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
 from knarr.ctl.lib.errors import CtlError, fail
@@ -277,3 +276,18 @@ def _signal_handlers(handlers: Mapping[int, Callable[..., None]]) -> Iterator[No
         for number, handler in handlers.items():
             restoring.callback(signal.signal, number, signal.signal(number, handler))
         yield
+
+
+def parse_detach_keys(text: str) -> bytes:
+    """Convert a key sequence such as ``ctrl-p,ctrl-q`` to the bytes that a terminal sends."""
+    if not text:
+        return b""
+    sequence = b""
+    for key in text.split(","):
+        if len(key) == 1:
+            sequence += key.encode()
+        elif key[:-1] == "ctrl-" and key[-1] in "abcdefghijklmnopqrstuvwxyz@[\\]^_":
+            sequence += bytes([ord(key[-1].upper()) & 0x1F])
+        else:
+            fail(f"invalid detach keys: {key!r} is neither a character nor ctrl- and one of a-z @ [ \\ ] ^ _")
+    return sequence

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.parsing import cli
 lazy from knarr.ctl.lib.parsing.durations import parse_since
 lazy from knarr.formats.units import human_size

@@ -8,11 +8,11 @@ import json
 import os
 import socket
 
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
 from knarr.ctl.lib.errors import CtlError, unreachable
 from knarr.formats.http_head import parse_response_head
-lazy from knarr.ctl.client.docker.activation import ensure_engine
+lazy from knarr.ctl.client.engine.activation import ensure_engine
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,6 +42,13 @@ API_VERSION = "1.45"
 CHUNK_BYTES = 1 << 16
 URL_SAFE = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~/:@")
 """The bytes that need no percent-encoding in a URL."""
+BIND_RECURSIVE: dict[str, dict[str, bool]] = {
+    "enabled": {},
+    "disabled": {"NonRecursive": True},
+    "writable": {"ReadOnlyNonRecursive": True},
+    "readonly": {"ReadOnlyForceRecursive": True},
+}
+"""The BindOptions for each value of ``bind-recursive``."""
 
 
 def connect(context: Context, is_listing: bool = False) -> Client:

@@ -14,9 +14,9 @@ from knarr.control.insight import docker
 from knarr.control.insight.docker_subject import Container
 from knarr.control.insight.formatting import because, count, is_noteworthy
 from knarr.control.insight.log_errors import LINES_READ, LINES_READ_MAX
-from knarr.ctl.client.docker.engine import Client, path_of
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.streams import has_single_id
+from knarr.ctl.client.engine.api import Client, path_of
+from knarr.ctl.client.engine.errors import DaemonError
+from knarr.ctl.client.engine.streams import has_single_id
 from knarr.ctl.lib.errors import CtlError
 from knarr.linux import procfs
 from knarr.linux.port_holder import servers

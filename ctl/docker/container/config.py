@@ -7,7 +7,8 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from knarr.ctl.client.docker import flags
+from knarr.ctl.client.engine.api import BIND_RECURSIVE
+from knarr.ctl.docker import flags
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing.parser import BOOLEANS
 
@@ -48,13 +49,6 @@ HOST_CONFIG = {
     "cap_add": "CapAdd",
     "cap_drop": "CapDrop",
 }
-BIND_RECURSIVE: dict[str, dict[str, bool]] = {
-    "enabled": {},
-    "disabled": {"NonRecursive": True},
-    "writable": {"ReadOnlyNonRecursive": True},
-    "readonly": {"ReadOnlyForceRecursive": True},
-}
-"""The BindOptions for each value of ``bind-recursive``."""
 LIMITS = {
     "cpu_shares": "CpuShares",
     "cpu_period": "CpuPeriod",

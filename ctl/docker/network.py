@@ -3,12 +3,12 @@
 from ipaddress import ip_network
 from typing import Any
 
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.flags import parse_pairs
-from knarr.ctl.client.docker.prompts import confirm, parse_filters
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference, with_prune_filters
-from knarr.ctl.docker.container.group import engine_command, for_each, show_documents
+from knarr.ctl.docker.command import engine_command, for_each, show_documents
+from knarr.ctl.docker.flags import parse_pairs
+from knarr.ctl.docker.prompts import confirm, parse_filters
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
@@ -19,15 +19,6 @@ FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 PRUNE_FILTERS = ("label", "label!", "until")
 FILTER_HELP, PRUNE_FILTER_HELP = (f"Filter by {', '.join(names)}; repeatable." for names in (FILTERS, PRUNE_FILTERS))
 Texts = tuple[str, ...]
-
-network = cli.Group(
-    "Manage networks. Containers on a network resolve each other by name, and are isolated from other networks.",
-    {
-        name: f"knarr.ctl.docker.container.network:{name}"
-        for name in ("connect", "create", "disconnect", "inspect", "ls", "prune", "rm")
-    },
-    {"list": "ls", "remove": "rm"},
-)
 
 
 @engine_command("create")

@@ -6,8 +6,8 @@ from base64 import urlsafe_b64encode
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.hints import with_similar_image
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.hints import with_similar_image
 from knarr.ctl.client.images.credentials import find_login
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import CtlError

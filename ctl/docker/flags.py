@@ -230,18 +230,3 @@ def parse_addresses(texts: Iterable[str], flag: str) -> list[str]:
         if not _is_address(text):
             fail(f'invalid argument "{text}" for "{flag}": expected an IP address')
     return addresses
-
-
-def parse_detach_keys(text: str) -> bytes:
-    """Convert a key sequence such as ``ctrl-p,ctrl-q`` to the bytes that a terminal sends."""
-    if not text:
-        return b""
-    sequence = b""
-    for key in text.split(","):
-        if len(key) == 1:
-            sequence += key.encode()
-        elif match := re.fullmatch(r"ctrl-([a-z@\[\\\]^_])", key):
-            sequence += bytes([ord(match[1].upper()) & 0x1F])
-        else:
-            fail(f"invalid detach keys: {key!r} is neither a character nor ctrl- and one of a-z @ [ \\ ] ^ _")
-    return sequence

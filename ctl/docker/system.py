@@ -3,14 +3,14 @@
 import json
 from typing import TYPE_CHECKING
 
-from knarr.ctl.client.docker import container_rows
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
-from knarr.ctl.client.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
+from knarr.ctl.client.engine import container_rows
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import with_prune_filters
-from knarr.ctl.docker.container import volume
-from knarr.ctl.docker.container.group import engine_command
+from knarr.ctl.docker import volume
+from knarr.ctl.docker.command import engine_command
 from knarr.ctl.docker.container.lifecycle import PRUNE_FILTERS
+from knarr.ctl.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.lib.printing.formatting import ago
@@ -31,10 +31,6 @@ DETAILS = {
     "Build Cache": ("CACHE ID", "SIZE", "DESCRIPTION"),
 }
 
-system = cli.Group(
-    "Show and reclaim the disk space used by containers, images and volumes, and show engine information.",
-    {name: f"knarr.ctl.docker.container.system:{name}" for name in ("df", "info", "prune", "version")},
-)
 with_template = cli.option(
     "-f", "--format", "form", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
 )

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from knarr.ctl.client.docker.engine import connect
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import connect
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
 lazy from knarr.ctl.lib.printing.docker_structs import format_documents
@@ -15,47 +15,16 @@ if TYPE_CHECKING:
 RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
 
-container = cli.Group(
-    """Run containers on this node with docker's commands, without a control plane.
-
-    Each container runs in its own CRI pod sandbox; 'ctl cri pods' lists these sandboxes.
-    """,
-    {
-        "attach": "knarr.ctl.docker.container.run:attach",
-        "commit": "knarr.ctl.docker.container.copy:commit",
-        "context": "knarr.ctl.docker.container.docker_context:create_context",
-        "cp": "knarr.ctl.docker.container.copy:cp",
-        "create": "knarr.ctl.docker.container.create:create",
-        "diff": "knarr.ctl.docker.container.copy:diff",
-        "events": "knarr.ctl.docker.container.logs:events",
-        "exec": "knarr.ctl.docker.container.run:exec_",
-        "export": "knarr.ctl.docker.container.copy:export",
-        "inspect": "knarr.ctl.docker.container.listing:inspect",
-        "kill": "knarr.ctl.docker.container.lifecycle:kill",
-        "logs": "knarr.ctl.docker.container.logs:logs",
-        "network": "knarr.ctl.docker.container.network:network",
-        "pause": "knarr.ctl.docker.container.lifecycle:pause",
-        "port": "knarr.ctl.docker.container.listing:port",
-        "prune": "knarr.ctl.docker.container.lifecycle:prune",
-        "ps": "knarr.ctl.docker.container.listing:ps",
-        "rename": "knarr.ctl.docker.container.lifecycle:rename",
-        "restart": "knarr.ctl.docker.container.lifecycle:restart",
-        "rm": "knarr.ctl.docker.container.lifecycle:rm",
-        "run": "knarr.ctl.docker.container.run:run",
-        "socket": "knarr.ctl.local.host.docker_socket:service",
-        "start": "knarr.ctl.docker.container.run:start",
-        "stats": "knarr.ctl.docker.container.stats:stats",
-        "stop": "knarr.ctl.docker.container.lifecycle:stop",
-        "system": "knarr.ctl.docker.container.system:system",
-        "top": "knarr.ctl.docker.container.stats:top",
-        "unpause": "knarr.ctl.docker.container.lifecycle:unpause",
-        "update": "knarr.ctl.docker.container.create:update",
-        "volume": "knarr.ctl.docker.container.volume:volume",
-        "wait": "knarr.ctl.docker.container.lifecycle:wait",
-    },
-    {"ls": "ps", "list": "ps", "remove": "rm"},
-)
 names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER...")
+period = cli.options(
+    cli.option(
+        "--since",
+        default="",
+        metavar="TIME",
+        help="Show entries since a timestamp (2026-01-31T12:00:00Z) or a relative time (42m).",
+    ),
+    cli.option("--until", default="", metavar="TIME", help="Show entries before a timestamp or a relative time."),
+)
 
 
 def engine_command(

@@ -6,8 +6,8 @@ import posixpath
 from collections.abc import Iterable
 from contextlib import suppress
 
-from knarr.ctl.client.docker.engine import Client
-from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.engine.api import Client
+from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.container_paths import Found
 
 GO_DIRECTORY = 1 << 31

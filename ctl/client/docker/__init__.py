@@ -1,1 +1,0 @@
-"""A client of the Docker Engine API, shared by ``ctl container`` and ``ctl compose``."""

@@ -1,0 +1,1 @@
+"""A client of the Docker Engine API, shared by Docker's commands, ``ctl dev`` and the commands for the cluster."""
