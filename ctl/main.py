@@ -7,20 +7,21 @@ and ``ctl run --rm`` exit with the code of the command that they ran.
 import os
 import sys
 
+from knarr.ctl import kubectl
 from knarr.ctl.client import warm
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.interrupts import keep_interrupts
-from knarr.ctl.lib.parsing.cli import Command, Group, Ignored, at_least, echo, load, option
+from knarr.ctl.lib.parsing.cli import Command, Group, echo, load, option
 from knarr.ctl.lib.parsing.parser import UsageError
 from knarr.ctl.lib.parsing.program import Program
 from knarr.installation import imports
 lazy from knarr.ctl.client.target_flags import check_target_flags, override_runtime_variable
+lazy from knarr.ctl.kubectl.plugins import exec_plugin, find_plugin
 lazy from knarr.ctl.lib.errors import CtlError
 lazy from knarr.ctl.lib.parsing.cluster_hints import advice_after_failure
 lazy from knarr.ctl.local.state import unfinished
 lazy from knarr.ctl.local.state.named_clusters import state_dir_of
-lazy from knarr.ctl.plugins import exec_plugin, find_plugin
 lazy from knarr.installation.portable import needs_linux
 lazy from knarr.installation.release import release
 
@@ -43,66 +44,10 @@ SECTIONS = {
     },
     "Docker": {
         "compose": ("knarr.ctl.docker.compose.group:compose", "Run the services of a compose.yaml, or convert them"),
-        "container": ("knarr.ctl.docker.container:container", "Run containers on this node, with docker's commands"),
-        "image": ("knarr.ctl.docker.image:image", "Build, pull, push and inspect images"),
+        "container": ("knarr.ctl.docker.tree:ctl_container", "Run containers on this node, with docker's commands"),
+        "image": ("knarr.ctl.docker.tree:ctl_image", "Build, pull, push and inspect images"),
     },
-    "kubectl: resources": {
-        "apply": ("knarr.ctl.kubectl.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
-        "get": ("knarr.ctl.kubectl.fastpath.get:get", "Display one or many resources"),
-        "logs": ("knarr.ctl.kubectl.fastpath.logs:logs", "Print the logs of a container"),
-        "describe": ("knarr.ctl.kubectl.fastpath.describe:describe", "Show details of resources, with their events"),
-        "create": ("knarr.ctl.kubectl.create:create", "Create a resource from a file or from flags"),
-        "delete": (
-            "knarr.ctl.kubectl.fastpath.delete:delete",
-            "Delete resources by file names, names or label selector",
-        ),
-        "edit": ("knarr.ctl.kubectl.modify.edit:edit", "Edit a resource in an editor"),
-        "patch": ("knarr.ctl.kubectl.modify.patch:patch", "Update fields of a resource"),
-        "replace": ("knarr.ctl.kubectl.manifests.replace:replace", "Replace a resource by file name"),
-        "label": ("knarr.ctl.kubectl.modify.label:label", "Update the labels of a resource"),
-        "annotate": ("knarr.ctl.kubectl.modify.label:annotate", "Update the annotations of a resource"),
-        "diff": ("knarr.ctl.kubectl.manifests.diff:diff", "Show what 'apply' would change, or what has changed"),
-        "kustomize": ("knarr.ctl.kubectl.manifests.kustomize:kustomize", "Build a kustomization from a directory"),
-        "wait": ("knarr.ctl.kubectl.read.wait:wait", "Wait for a condition, a field's value, or a deletion"),
-        "events": ("knarr.ctl.kubectl.read.events:events", "List events"),
-        "explain": ("knarr.ctl.kubectl.read.explain:explain", "Show the documentation of a resource's fields"),
-    },
-    "kubectl: workloads": {
-        "run": ("knarr.ctl.kubectl.workloads.run:run", "Run an image, as replicated pods or as one pod"),
-        "expose": ("knarr.ctl.kubectl.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
-        "scale": ("knarr.ctl.kubectl.workloads.scale:scale", "Set the number of replicas of a workload"),
-        "autoscale": (
-            "knarr.ctl.kubectl.workloads.autoscale:autoscale",
-            "Scale a workload automatically by resource usage",
-        ),
-        "set": ("knarr.ctl.kubectl.modify.set:set_", "Update the images, environment or resources of a workload"),
-        "rollout": ("knarr.ctl.kubectl.workloads.rollout:rollout", "Manage the rollout of a workload"),
-        "exec": ("knarr.ctl.kubectl.containers.exec:exec_", "Execute a command in a container"),
-        "attach": ("knarr.ctl.kubectl.containers.attach:attach", "Attach to a running container"),
-        "cp": ("knarr.ctl.kubectl.containers.cp:cp", "Copy files to and from containers"),
-        "port-forward": ("knarr.ctl.kubectl.containers.port_forward:port_forward", "Forward local ports to a pod"),
-        "debug": ("knarr.ctl.kubectl.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
-        "top": ("knarr.ctl.kubectl.read.top:top", "Display CPU and memory usage"),
-    },
-    "kubectl: nodes and access": {
-        "cordon": ("knarr.ctl.kubectl.nodes.cordon:cordon", "Mark a node as unschedulable"),
-        "uncordon": ("knarr.ctl.kubectl.nodes.cordon:uncordon", "Mark a node as schedulable"),
-        "drain": ("knarr.ctl.kubectl.nodes.drain:drain", "Drain a node for maintenance"),
-        "taint": ("knarr.ctl.kubectl.nodes.taint:taint", "Update the taints of nodes"),
-        "config": (
-            "knarr.ctl.kubectl.access.config:config",
-            "Change the cluster, user and namespace that commands use",
-        ),
-        "auth": ("knarr.ctl.kubectl.access.auth:auth", "Show your identity and permissions"),
-        "certificate": (
-            "knarr.ctl.kubectl.access.certificate:certificate",
-            "Approve or deny certificate signing requests",
-        ),
-        "cluster-info": ("knarr.ctl.kubectl.cluster_info:cluster_info", "Show the addresses of the cluster"),
-        "api-resources": ("knarr.ctl.kubectl.read.api_resources:api_resources", "List the API resources of the server"),
-        "api-versions": ("knarr.ctl.kubectl.read.api_resources:api_versions", "List the API versions of the server"),
-        "plugin": ("knarr.ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
-    },
+    **{f"kubectl: {title.lower()}": commands for title, commands in kubectl.SECTIONS.items()},
     "Test": {
         "kind": ("knarr.ctl.kind.commands:kind", "Create and delete named clusters, with kind's commands"),
         "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
@@ -136,14 +81,14 @@ SECTIONS = {
         "example": ("knarr.ctl.learn.example:example", "Print the path of an example that is installed with knarr"),
     },
     "Set up and maintain": {
-        "env": ("knarr.ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
+        "env": ("knarr.ctl.env:env", "Print the endpoints as environment variables for other tools"),
         "completion": ("knarr.ctl.client.completion:completion", "Print the shell's completion script"),
         "trust": ("knarr.ctl.admin.trust:trust", "Let browsers and this host trust the local HTTPS names"),
         "backup": ("knarr.ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "upgrade": ("knarr.ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
         "version": ("knarr.ctl.kubectl.version:version", "Print the versions of ctl and of the server"),
-        "options": ("knarr.ctl.help:options", "List the options that all commands accept"),
-        "help": ("knarr.ctl.help:help_", "Show the help of a command"),
+        "options": ("knarr.ctl.client.help:options", "List the options that all commands accept"),
+        "help": ("knarr.ctl.client.help:help_", "Show the help of a command"),
     },
 }
 """All commands, grouped by their heading in ``ctl --help``, each with its import path and a summary.
@@ -187,10 +132,7 @@ Those in the first line run for a long time. The others may enter a cluster's na
 
 FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
-    option("--context", "context_name", metavar="NAME", help="The context of the config file to use."),
-    option("--server", "-s", metavar="ADDR", help="The API server's host:port; default: taken from the context."),
-    option("--proxy-url", metavar="URL", help="The proxy for requests to the API server; default: from the context."),
-    option("--namespace", "-n", metavar="NAME", help="The namespace to use; default: taken from the context."),
+    *kubectl.FLAGS,
     option(
         "--state-dir",
         envvar="KNARR_STATE_DIR",
@@ -205,30 +147,7 @@ FLAGS = (
         metavar="URL",
         help="The CRI socket, unix:///path [$CONTAINER_RUNTIME_ENDPOINT, else the state directory's].",
     ),
-    option("--as", "act_as", metavar="USER", help="User to impersonate."),
-    option(
-        "--as-group",
-        "act_as_groups",
-        multiple=True,
-        metavar="GROUP",
-        help="Group to impersonate; repeatable.",
-    ),
-    option(
-        "--request-timeout",
-        metavar="TIME",
-        help="How long to wait for a response from the API server, such as 5s; default 30s, and 0 means no timeout.",
-    ),
     option("--endpoints", metavar="URLS", help="The store's client URLs, comma separated."),
-    option("--field-manager", metavar="NAME", help="Name for this writer in the managedFields of objects."),
-    option(
-        "--chunk-size", type=at_least(0), metavar="N", help="Objects per list request; default 500, and 0 means all."
-    ),
-    # Flags of kubectl that affect only how a result is obtained, not the result:
-    *(Ignored(name) for name in ("--pod-running-timeout", "--cache-dir", "--concurrency", "--log-flush-frequency")),
-    *(
-        Ignored(name, is_flag=True)
-        for name in ("--cached", "--disable-compression", "--openapi-patch", "--server-print", "--use-protocol-buffers")
-    ),
 )
 
 

@@ -12,6 +12,7 @@ from knarr.control.commands.output import json_text
 from knarr.control.commands.undo import author_of, is_component
 from knarr.ctl.client.command import all_namespaces, cluster_command
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.references import reference
 from knarr.ctl.client.objects.resources import one_object, resolve_kind
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
@@ -138,13 +139,6 @@ async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[
         await discover_gateway_api(client)
     text = await url_text(context, client, by_kind(ref.api_version, ref.kind), ref.namespace, ref.name)
     return [f"URL: {text}"] if text else []
-
-
-def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:
-    """Parse ``TYPE/NAME`` or ``TYPE NAME`` into an object reference. Raises CtlError."""
-    kind, name = one_object(words)
-    namespace = context.current_namespace() if kind.namespaced else ""
-    return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace, name=name)
 
 
 def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]:

@@ -13,7 +13,7 @@ from knarr.control.commands.output import json_text
 from knarr.control.insight.otlp import PATH, request_of
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.insight.history import reference
+from knarr.ctl.client.objects.references import reference
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render

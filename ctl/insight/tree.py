@@ -8,7 +8,8 @@ from knarr.control.client import Client
 from knarr.control.commands.output import json_text
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.insight.history import reference, url_line
+from knarr.ctl.client.objects.references import reference
+from knarr.ctl.insight.history import url_line
 from knarr.ctl.lib.parsing import cli
 from knarr.protos.knarr import insight_pb2 as pb
 lazy from knarr.ctl.client.objects import client_insight

@@ -17,7 +17,7 @@ from knarr.control.commands.undo import Document, decide_undo, earlier_dev_image
 from knarr.control.insight.changes import changes
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.insight.history import reference
+from knarr.ctl.client.objects.references import reference
 from knarr.ctl.insight.undo_safety import find_owned_claim, find_survivor, list_contents, take_survey
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli

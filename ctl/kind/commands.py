@@ -321,14 +321,14 @@ def version(context: Context) -> None:
 @cli.option("--version", is_flag=True, help="Print the version.")
 def _without_command(context: Context, version: bool, **options: object) -> None:
     if not version:
-        raise HelpRequested("kind")
+        raise HelpRequested(*context.command_path)
     cli.echo(f"kind version {KIND_VERSION}+knarr")
 
 
 @_command("help")
 def help_command(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
     """Print the help of a command."""
-    read(cli.Group("", {"kind": kind}), ["kind", *words, "--help"], Context)
+    read(context.program.root, [*context.command_path[:-1], *words, "--help"], Context, context.program.name)
 
 
 def _group(name: str, text: str, *commands: cli.Command) -> cli.Group:

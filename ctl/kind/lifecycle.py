@@ -27,6 +27,7 @@ from knarr.ctl.local.host.port_offset import free_offset, free_port
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.isolation import Need, is_active
 from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.host.stored_commands import update_scripts
 from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -74,6 +75,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
             raise already_exists
         check_unused(layout, named_clusters.VARIABLE)
         contexts.check_replaceable(name, kubeconfig, output.warn)
+        update_scripts()  # the docker on the PATH may be one of them
         docker_socket = docker_cli.daemon_socket()
         plan = translate(config, layout, _inspect_host(layout, docker_socket))
         _create_mount_sources(plan)

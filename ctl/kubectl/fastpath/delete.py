@@ -1,4 +1,4 @@
-"""``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``ctl.verbs.modify.delete``."""
+"""``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``modify/delete.py``."""
 
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.kubectl.fastpath.client import fallback, server_of, split, to_targets, uses_only

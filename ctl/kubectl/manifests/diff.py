@@ -20,7 +20,7 @@ from knarr.ctl.kubectl.manifests.apply import apply_on_server
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-lazy from knarr.ctl.insight.history import reference
+lazy from knarr.ctl.client.objects.references import reference
 lazy from knarr.ctl.kubectl.read.get import get_one
 lazy from knarr.ctl.lib.parsing.timestamps import format_local, parse_moment
 lazy from knarr.protos.knarr import insight_pb2 as pb

@@ -77,6 +77,9 @@ def read(
     command: Any = root
     path: list[str] = []
     inherited = root.parameters
+    if root.is_program:
+        inherited = ()
+        words = _commands_first(root, [*words])
     try:
         raw, rest = _split(root.parameters, words, options_first=True)
         context = context_of(**_values(root.parameters, raw, ()))

@@ -120,13 +120,13 @@ def show(group):
         if isinstance(command, Group):
             show(command)
 
-def run(words):
+def run(words, context_of):
     limit = sys.getrecursionlimit()
     show(main.ROOT)
     from knarr.control.api.cel.library import OVERLOADS
     print(sorted(OVERLOADS), limit == sys.getrecursionlimit(), sys.get_lazy_imports(), sep="\\n")
 
-main.run = run
+main.CTL.run = run
 main.main()
 """
 

@@ -1,5 +1,6 @@
-"""The systemd units and envtest scripts of earlier releases run the installed version after an upgrade."""
+"""The systemd units, scripts and records of earlier releases run the installed version after an upgrade."""
 
+import json
 import os
 import shlex
 import sys
@@ -7,8 +8,10 @@ from importlib.util import find_spec
 
 import pytest
 
+from knarr.cri_runtime.engine import arguments
 from knarr.ctl.admin.up import configure_boot
 from knarr.ctl.envtest.assets import FAR_FUTURE_S, SETUP, default_directory, write_assets
+from knarr.ctl.kind.scripts import write_scripts
 from knarr.ctl.local.host import docker_socket, systemd
 from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.host.supervisor_client import supervisor
@@ -69,13 +72,35 @@ def test_envtest_scripts_get_the_prefix_if_they_run_this_python(tmp_path, monkey
     assert other.read_text() == foreign
 
 
+def test_the_docker_scripts_of_ctl_env_kind_get_the_new_module(tmp_path, monkeypatch):
+    (tmp_path / "docker").write_text("#!/bin/sh\n")
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    expected = {path: path.read_text() for path in write_scripts().glob("**/docker")}
+    for path, text in expected.items():
+        path.write_text(text.replace("ctl.kind.docker_wrapper", "ctl.admin.kind.docker_wrapper"))
+        assert path.read_text() != text
+    update_stored_commands(Layout(tmp_path / "state"))
+    assert {path: path.read_text() for path in expected} == expected
+    assert [os.access(path, os.X_OK) for path in expected] == [True, True]
+
+
+@pytest.mark.parametrize("former", ["ctl.container.aftercare", "knarr.ctl.container.aftercare"])
+def test_the_record_of_a_pod_that_is_older_than_the_engine_gets_the_engine(tmp_path, former):
+    layout = Layout(tmp_path / "state")
+    record = layout.runtime_root / "records/sandboxes/a.json"
+    record.parent.mkdir(parents=True)
+    record.write_text(json.dumps({"id": former, "aftercare": ["-m", former, "unix:///a", str(tmp_path)]}))
+    update_stored_commands(layout)
+    assert json.loads(record.read_text()) == {"id": former, "aftercare": [*arguments("unix:///a", tmp_path)]}
+
+
 @pytest.mark.parametrize(
     "module",
     [
         "knarr.ctl.admin.service",
         "knarr.ctl.local.host.restart_events",
         "knarr.ctl.outside",
-        "knarr.ctl.container.aftercare",
         "knarr.cri_runtime.images.worker",
         "knarr.processes.forks",
         "knarr.proxy.worker",

@@ -30,19 +30,19 @@ run(serve())
 """
 COMMAND = """
 from knarr.ctl import main
-def run(words):
+def run(words, context_of):
     import knarr.formats.wildcards
     upgrade()
     print("loaded", flush=True)
     import knarr.raftstore.limits
     print("mixed", flush=True)
-main.run = run
+main.CTL.run = run
 main.main()
 """
 MODE = """
 import sys
 from knarr.ctl import main
-main.run = lambda words: print(sys.get_lazy_imports())
+main.CTL.run = lambda words, context_of: print(sys.get_lazy_imports())
 main.main()
 """
 

@@ -1,4 +1,4 @@
-"""``ctl help`` and ``ctl options``."""
+"""The commands ``help`` and ``options``, for whichever program was called."""
 
 from collections.abc import Sequence
 
@@ -6,16 +6,15 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
 lazy from knarr.ctl.lib.parsing.helptext import global_options
 lazy from knarr.ctl.lib.parsing.parser import read
-lazy from knarr.ctl.main import ROOT
 
 
 @cli.command("help")
 def help_(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
     """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
-    read(ROOT, [*words, "--help"], Context)
+    read(context.program.root, [*words, "--help"], Context, context.program.name)
 
 
 @cli.command()
 def options(context: Context) -> None:
     """Show the options that all commands accept."""
-    cli.echo(f"The following options can be passed to any command:\n\n{global_options(ROOT)}", nl=False)
+    cli.echo(f"The following options can be passed to any command:\n\n{global_options(context.program.root)}", nl=False)

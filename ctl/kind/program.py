@@ -1,0 +1,12 @@
+"""The program ``kind``, which is ``ctl kind`` under its own name."""
+
+from knarr.ctl.kind.commands import kind
+from knarr.ctl.lib.parsing.program import Program
+
+
+class _Kind(Program):
+    name = "kind"
+    root = kind
+
+
+KIND = _Kind()
