@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+    from knarr.cri_runtime.syscalls.one_sided import NativeProcesses
     from knarr.cri_runtime.syscalls.settings import Emulation
 
 NAME = "knarr-users"
@@ -98,7 +99,7 @@ class _Pod:
         try:
             mounts = _read_mounts(pid, fields["mounts"])
             paths = KernelPaths(mounts, self._entered)
-            processes = KernelProcesses(mounts, self._ipc, self._tracer.give_way)
+            processes: NativeProcesses = KernelProcesses(mounts, self._ipc, self._tracer.give_way)
             container = MountedContainer(paths, KernelFiles(), processes, KernelSockets(), is_native=True)
             container.mounts = mounts
             thread = Thread(pid, credentials, container, self._threads)

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from knarr.cri_runtime.shim.spec import Spec
+    from knarr.cri_runtime.syscalls.one_sided import Implementations
 
 PR_SET_PTRACER = 0x59616D61
 _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespaces are denied; run 'ctl doctor'"
@@ -102,7 +103,8 @@ class _Served:
         self._files = UnionFiles(paths, listings, originals, views, cgroup, Watches(self._threads))
         self._relay = DatagramRelay(network, self._tracer.send_on_errand)
         sockets = MessagingSockets(network, unix, self._netlink.address if self._netlink else b"", self._relay)
-        self._container = Container(paths, self._files, processes, sockets, is_native=False)
+        parts: Implementations = paths, self._files, processes, sockets
+        self._container = Container(*parts, is_native=False)
 
     def run(self, sock: socket.socket) -> None:
         loop = server.Server(sock, self._tracer, self._admit)

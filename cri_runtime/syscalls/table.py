@@ -8,7 +8,6 @@ import errno
 import os
 import socket
 from collections.abc import Callable, Iterable
-from operator import attrgetter
 
 from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.syscalls.handlers import attributes, entries, ids, ipc, opening, processes, sockets, status
@@ -21,6 +20,10 @@ from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
 from knarr.linux.constants import AF_NETLINK, AF_PACKET, RLIMITS, SO_PEERCRED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from knarr.cri_runtime.syscalls.one_sided import EmulatedParts, NativeParts
 
 type Handler = Callable[..., Result]
 type Test = tuple[int, int | None, int]
@@ -73,13 +76,14 @@ def _one_of(index: int, *values: int | None, mask: int = INT) -> list[tuple[Test
     return [((index, value, mask),) for value in values]
 
 
-def method(name: str, *first: object) -> Handler:
-    """Return a handler that is a method of the thread's own implementation of a protocol, such as "sockets.accept".
-
-    This is for the calls that only one kind of container intercepts. ``first`` precede the call's arguments.
-    """
-    find = attrgetter(name)
+def emulated(find: Callable[[EmulatedParts], Handler], *first: object) -> Handler:
+    """Return a handler that calls a method which exists only without namespaces. ``first`` precede the arguments."""
     return lambda thread, *args: find(thread)(thread, *first, *args)
+
+
+def native(find: Callable[[NativeParts], Handler]) -> Handler:
+    """Return a handler that calls a method which exists only with namespaces."""
+    return lambda thread, *args: find(thread)(thread, *args)
 
 
 def _also_when(name: str, *when: tuple[Test, ...]) -> Call:
@@ -88,7 +92,7 @@ def _also_when(name: str, *when: tuple[Test, ...]) -> Call:
 
 def _fcntl(thread: Thread, fd: int, command: int, value: int, *_: int) -> Result:
     if command & INT != _F_SETOWN:
-        return method("files.lock", "fcntl")(thread, fd, command, value)
+        return emulated(lambda t: t.files.lock, "fcntl")(thread, fd, command, value)
     processes.signal_one(thread, abs(signed(value)), 0)
     return None
 
@@ -247,13 +251,14 @@ _ALWAYS = _calls(
 
 _OF_NAMESPACES = _calls(
     {
-        "ptrace": Call(method("processes.give_way"), _one_of(0, ptrace.TRACEME, ptrace.ATTACH, ptrace.SEIZE)),
-        "unshare": method("processes.unshare"),
-        "setns": method("processes.setns"),
-        "mount": method("processes.mount"),
-        **dict.fromkeys(("umount2", "move_mount", "pivot_root"), method("processes.change_mounts")),
+        "ptrace": Call(native(lambda t: t.processes.give_way), _one_of(0, ptrace.TRACEME, ptrace.ATTACH, ptrace.SEIZE)),
+        "unshare": native(lambda t: t.processes.unshare),
+        "setns": native(lambda t: t.processes.setns),
+        "mount": native(lambda t: t.processes.mount),
+        **dict.fromkeys(("umount2", "move_mount", "pivot_root"), native(lambda t: t.processes.change_mounts)),
         **dict.fromkeys(
-            ("sethostname", "setdomainname", "fsopen", "fspick", "mount_setattr"), method("processes.administer")
+            ("sethostname", "setdomainname", "fsopen", "fspick", "mount_setattr"),
+            native(lambda t: t.processes.administer),
         ),
     }
 )
@@ -264,40 +269,45 @@ WITH_NAMESPACES = _ALWAYS | _OF_NAMESPACES | _calls({"openat2": opening.open_res
 
 WITH_PTRACE = _ALWAYS | _calls(
     {
-        **{name: Call(method("processes.refuse", name), call.when) for name, call in _OF_NAMESPACES.items()},
-        "open_tree": method("processes.refuse", "open_tree"),
-        "ptrace": method("processes.trace"),
+        **{
+            name: Call(emulated(lambda t: t.processes.refuse, name), call.when) for name, call in _OF_NAMESPACES.items()
+        },
+        "open_tree": emulated(lambda t: t.processes.refuse, "open_tree"),
+        "ptrace": emulated(lambda t: t.processes.trace),
         "prlimit64": _also_when("prlimit64", ((1, RLIMITS["RLIMIT_NPROC"], INT), (2, None, INT))),
         "setrlimit": Call(
             lambda t, which, new, *_: processes.prlimit(t, 0, which, new, 0), _one_of(0, RLIMITS["RLIMIT_NPROC"])
         ),
         "clone": Call(
-            method("processes.clone"),
+            emulated(lambda t: t.processes.clone),
             (((0, 1 << bit, 1 << bit),) for bit in range(32) if _UNTRACEABLE_CLONES >> bit & 1),
         ),
-        **{name: method("files.list", name) for name in ("getdents", "getdents64")},
-        "flock": method("files.lock", "flock"),
+        **{name: emulated(lambda t: t.files.list, name) for name in ("getdents", "getdents64")},
+        "flock": emulated(lambda t: t.files.lock, "flock"),
         "fstatfs": lambda t, fd, result, *_: status.statfs(t, fd, DESCRIPTOR, result),
-        "mmap": Call(method("files.map_code"), [((2, _PROT_EXEC, _PROT_EXEC), (3, 0, _MAP_ANONYMOUS))]),
-        "getcwd": method("paths.getcwd"),
-        "umask": method("paths.umask"),
+        "mmap": Call(emulated(lambda t: t.files.map_code), [((2, _PROT_EXEC, _PROT_EXEC), (3, 0, _MAP_ANONYMOUS))]),
+        "getcwd": emulated(lambda t: t.paths.getcwd),
+        "umask": emulated(lambda t: t.paths.umask),
         "prctl": _also_when("prctl", *_one_of(0, ids.PR_GET_AUXV)),
-        "getppid": method("processes.get_parent"),
+        "getppid": emulated(lambda t: t.processes.get_parent),
         **_about_processes("pidfd_open", "getpgid", "getsid"),
         "fcntl": Call(_fcntl, _one_of(1, _F_SETOWN, *_LOCKING)),
-        "uname": method("processes.uname"),
-        **{name: method("processes.ipc.use_queue", name) for name in ("mq_open", "mq_unlink")},
-        "accept4": method("sockets.accept4"),
-        "accept": method("sockets.accept"),
-        "getsockname": method("sockets.report_name", "getsockname"),
-        "getpeername": method("sockets.report_name", "getpeername"),
-        "setsockopt": Call(method("sockets.set_option"), [_V6_ONLY, *_EMULATED_OPTIONS]),
+        "uname": emulated(lambda t: t.processes.uname),
+        **{name: emulated(lambda t: t.processes.ipc.use_queue, name) for name in ("mq_open", "mq_unlink")},
+        "accept4": emulated(lambda t: t.sockets.accept4),
+        "accept": emulated(lambda t: t.sockets.accept),
+        "getsockname": emulated(lambda t: t.sockets.report_name, "getsockname"),
+        "getpeername": emulated(lambda t: t.sockets.report_name, "getpeername"),
+        "setsockopt": Call(emulated(lambda t: t.sockets.set_option), [_V6_ONLY, *_EMULATED_OPTIONS]),
         "getsockopt": _also_when("getsockopt", _V6_ONLY, _MULTICAST_IF),
         "socket": _also_when("socket", ((0, AF_NETLINK, INT), (2, 0, INT))),
-        "ioctl": Call(method("sockets.control"), _one_of(1, 0x8900, mask=0xFFFFFF00)),
-        "sendto": Call(method("sockets.sendto"), _one_of(4, None)),
-        "recvfrom": Call(method("sockets.recvfrom"), _one_of(4, None)),
-        **{name: method(f"sockets.{name}") for name in ("sendmsg", "sendmmsg", "recvmsg", "recvmmsg")},
+        "ioctl": Call(emulated(lambda t: t.sockets.control), _one_of(1, 0x8900, mask=0xFFFFFF00)),
+        "sendto": Call(emulated(lambda t: t.sockets.sendto), _one_of(4, None)),
+        "recvfrom": Call(emulated(lambda t: t.sockets.recvfrom), _one_of(4, None)),
+        "sendmsg": emulated(lambda t: t.sockets.sendmsg),
+        "sendmmsg": emulated(lambda t: t.sockets.sendmmsg),
+        "recvmsg": emulated(lambda t: t.sockets.recvmsg),
+        "recvmmsg": emulated(lambda t: t.sockets.recvmmsg),
     }
 )
 """The calls that a container without namespaces intercepts."""
@@ -305,13 +315,13 @@ WITH_PTRACE = _ALWAYS | _calls(
 WITH_PROCESS_LIMIT = _calls(
     {
         **{name: WITH_PTRACE[name].handler for name in ("clone", "prlimit64")},
-        **{name: method("processes.limits.fork", name) for name in ("fork", "vfork")},
+        **{name: emulated(lambda t: t.processes.limits.fork, name) for name in ("fork", "vfork")},
         "getrlimit": lambda t, which, old, *_: processes.prlimit(t, 0, which, 0, old),
     }
 )
 """The calls that such a container also intercepts if the number of its processes is limited."""
 
-WHILE_DEBUGGING = _calls({"wait4": method("processes.debugging.wait")})
+WHILE_DEBUGGING = _calls({"wait4": emulated(lambda t: t.processes.debugging.wait)})
 """The calls that are also intercepted in a thread that has attached to another one with ptrace(2)."""
 
 HARMLESS = """
