@@ -1,4 +1,4 @@
-"""The interface between the owner of a process (``pod/execs.py``) and the streaming server, which relays its
+"""The interface between the owner of a process (``pod/sessions.py``) and the streaming server, which relays its
 streams."""
 
 import asyncio

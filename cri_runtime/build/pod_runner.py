@@ -29,9 +29,9 @@ from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.types import PodIdentity
 from knarr.cri_runtime.pod import emulation, files, lifecycle, spec
 from knarr.cri_runtime.pod.errors import PodError
-from knarr.cri_runtime.pod.execs import Session
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.sandboxes import SHM_BYTES, unmount
+from knarr.cri_runtime.pod.sessions import Session
 from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.spec_file import write_spec
 from knarr.cri_runtime.pod.state import RuntimeState

@@ -7,22 +7,18 @@ thread with long-lived netlink sockets; only it enters other network namespaces,
 """
 
 import asyncio
-import errno
 import logging
-import os
-import time
-import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
-from ipaddress import IPv4Address, IPv4Network, IPv6Interface
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import TaskGroup, in_executor, in_thread
+from knarr.concurrency.tasks import in_executor, in_thread
 from knarr.cri_runtime.linux import links
-from knarr.cri_runtime.linux.links import Address, Interface, Link, mac_of
+from knarr.cri_runtime.linux.links import Address
 from knarr.cri_runtime.network import ruleset
+from knarr.cri_runtime.network.bridge_devices import BridgeDevices, device_of
+from knarr.cri_runtime.network.bridge_repair import repair_forever
 from knarr.cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkError
 from knarr.cri_runtime.network.hostnet import HostNamespace
 from knarr.cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
@@ -35,7 +31,7 @@ from knarr.linux import forwarding
 from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
 from knarr.linux.firewall.ruleset import Table
-from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError
 
 log = logging.getLogger(__name__)
 
@@ -46,12 +42,6 @@ CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 
 POOLS = ("addresses", "addresses6")
 """The directories with the records of IPv4 and IPv6 addresses."""
-
-CHECK_INTERVAL_S = 3.0
-"""The interval in seconds for polling the bridge and sysctls, because the kernel does not report every change."""
-
-GONE = frozenset({errno.ENODEV})
-EXISTS = frozenset({errno.EEXIST})
 
 
 class BridgeNetwork:
@@ -78,7 +68,6 @@ class BridgeNetwork:
         self._user = user
         self._host = host
         self._bridge = bridge
-        self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]
         subnets: Sequence[str | Subnet] = user.subnets if user else [pod_cidr]
         self._pools = [AddressPool(state_dir / name, subnet) for name, subnet in zip(POOLS, subnets, strict=False)]
@@ -92,18 +81,13 @@ class BridgeNetwork:
         self._reserved = ReservedPorts()
         self._pod_ports: list[Endpoint] = []  # replaced by the thread, read by the event loop
         self.table = ruleset.table_of(bridge)
-        # Deleting a device is slow. So devices of stopped pods move to the device group ``_deleted``, which another
-        # thread deletes.
-        self._deleted = 0x6B6E0000 | zlib.crc32(bridge.encode()) & 0xFFFF
+        self._devices = BridgeDevices(bridge, lambda: self._routes, self._pools, self._cluster, mtu, user)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"network-{bridge}")
-        self._deleter = ThreadPoolExecutor(1, thread_name_prefix=f"network-{bridge}-delete")
         self._pending_reconcile: set[str] | None = None  # the live sandboxes of a reconcile that waits for the setup
-        self._deletion: Future[None] | None = None
         self._state = (False, "NetworkPluginNotReady", "the bridge network is not set up yet")
         self._route_conflict = ""  # this does not fail the setup, which a teardown needs too
         # Created by the first _setup, used only in the thread:
         self._sockets: tuple[Netlink, Netlink] | None = None
-        self._index = 0
         self._forwarding: list[forwarding.Forwarding] = []
 
     # --- the contract ------------------------------------------------------------------------------------------------
@@ -224,7 +208,7 @@ class BridgeNetwork:
 
     async def aclose(self) -> None:
         """Wait for pending device deletions, and close the sockets. Pods stay connected. Idempotent."""
-        await in_thread(self._deleter.shutdown)
+        await in_thread(self._devices.deleter.shutdown)
         await in_thread(self._thread.shutdown)
         self._pod_ports = []
         self._reserved.replace(())
@@ -266,15 +250,15 @@ class BridgeNetwork:
         for pool in self._pools:
             pool.load()
         self._ports.load()
-        self._mtu = self._mtu or firewall.uplink_mtu()
+        self._devices.mtu = self._devices.mtu or firewall.uplink_mtu()
         self._adopt_bridge()
         self._write_table()
         self._open_firewalls()
-        self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
+        self._devices.finish_deletions()
 
     def _repair(self, with_forwarding: bool) -> None:
         """Restore the bridge's ports, address, route and nftables table, and optionally IP forwarding."""
-        if not (self._state[0] and self._index):
+        if not (self._state[0] and self._devices.index):
             return
         self._adopt_bridge()
         if not table_exists(self._tables, self.table):
@@ -324,31 +308,9 @@ class BridgeNetwork:
         return self._sockets[1]
 
     def _adopt_bridge(self) -> None:
-        gateway = self._pool.gateway
-        try:
-            self._routes.request(links.add_bridge(self._bridge, self._mtu, mac_of(gateway)))
-        except NetlinkError as err:
-            if err.errno != errno.EEXIST:
-                raise
-        link = self._find(self._routes, self._bridge)
-        if link.kind != "bridge":
-            raise DeviceConflict(f"device {self._bridge} is not a bridge: remove it or choose another bridge name")
-        self._routes.request(
-            links.set_link_up(link.index),
-            links.add_address(link.index, gateway, EXISTS),
-            links.add_network_route(link.index, gateway, EXISTS),
-            *self._ipv6_addresses(link.index, [pool.gateway for pool in self._pools]),
-        )
-        if link.index != self._index:  # the bridge may be new, and the pods older
-            for sandbox_id in self._pool.owners().values():
-                with suppress(NetlinkError):  # the pod is gone
-                    self._routes.request(links.set_master(device_of(sandbox_id), link.index))
-                    self._routes.request(*self._port_flags(device_of(sandbox_id)))
-                    if self._ports.of(sandbox_id):
-                        self._routes.request(links.set_hairpin(device_of(sandbox_id)))
-        self._index = link.index
+        self._devices.adopt_bridge(self._ports.of)
         if self._namespace:
-            self._namespace.converge(self._routes, link.index, self._mtu)
+            self._namespace.converge(self._routes, self._devices.index, self._devices.mtu)
         self._check_route()
 
     def _check_route(self) -> str:
@@ -357,20 +319,6 @@ class BridgeNetwork:
         if not self._user:
             self._route_conflict = route_conflict(self._bridge, IPv4Network(self._pool.network))
         return self._route_conflict
-
-    def _ipv6_addresses(self, index: int, addresses: list[Interface]) -> list[Request]:
-        """Return the netlink requests that add a device's IPv6 address, if the network uses IPv6.
-
-        A link-local address is added too, because neighbor discovery needs it.
-        """
-        if not self.has_ipv6:
-            return []
-        link_local = IPv6Interface((0xFE80 << 112 | int(addresses[0]), 64))
-        return [links.add_address(index, address, EXISTS) for address in (addresses[1], link_local)]
-
-    def _port_flags(self, device: str) -> list[Request]:
-        isolated = [links.set_isolated(device)] if self._user and not self._user.has_icc else []
-        return [*isolated, links.set_link_up(device)]
 
     def _attach(
         self,
@@ -387,60 +335,12 @@ class BridgeNetwork:
         try:
             by_version = {address.version: address for address in requested}
             addresses = [pool.allocate(owner, by_version.get(pool.network.version), lineage) for pool in self._pools]
-            device = self._connect(owner, netns, addresses, interface, is_internal)
+            device = self._devices.connect(owner, netns, addresses, interface, is_internal)
             self._publish(owner, mappings)
         except OSError, NetworkError:
             self._undo(owner)
             raise
         return Attachment([str(address.ip) for address in addresses], device.name, device.mac)
-
-    def _connect(self, owner: str, netns: Path, addresses: list[Interface], interface: str, is_internal: bool) -> Link:
-        descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            index = self._create_veth(device_of(owner), descriptor, interface, mac_of(addresses[0]))
-            with links.netlink_in(descriptor) as pod:
-                link = self._configure(pod, index, addresses, is_internal)
-            # The kernel lets a port and its bridge forward only some time after their carrier appears, and the first
-            # packets would be lost. Since Linux 6.8, a query makes it do so at once.
-            self._routes.request(links.get_link(device_of(owner)), links.get_link(self._index))
-            return link
-        finally:
-            os.close(descriptor)
-
-    def _create_veth(self, device: str, netns: int, interface: str, mac: bytes) -> int:
-        """Create the veth pair, and return the index of the pod's end."""
-        requests = (
-            links.add_veth(device, self._index, self._mtu, interface, mac, netns),
-            links.without_link_local(device),
-            *self._port_flags(device),
-            links.get_link(device),
-        )
-        try:
-            responses = self._routes.request(*requests)
-        except NetlinkError as err:
-            if err.errno != errno.EEXIST:
-                raise
-            # A crash interrupted an earlier attempt to attach this sandbox: replace its device.
-            self._routes.request(links.delete_link(device, GONE))
-            responses = self._routes.request(*requests)
-        return links.parse_link(responses[0]).peer
-
-    def _configure(self, pod: Netlink, index: int, addresses: list[Interface], is_internal: bool) -> Link:
-        # Pods on other hosts may be behind a tunnel, now or later. Larger datagrams would be lost there.
-        mtu = self._mtu - firewall.TUNNEL_BYTES
-        in_cluster = [cidr for cidr in self._cluster if cidr != self._pool.network]
-        destinations: Sequence[IPv4Network | None] = in_cluster if is_internal else [None]
-        routes = [] if self._user else [links.add_route(self._pool.gateway.ip, mtu, cidr) for cidr in destinations]
-        responses = pod.request(
-            links.set_link_up(links.LOOPBACK_INDEX),
-            links.without_link_local(index),
-            links.set_link_up(index),
-            links.add_address(index, addresses[0]),
-            *self._ipv6_addresses(index, addresses),
-            *routes,
-            links.get_link(index),
-        )
-        return links.parse_link(responses[0])
 
     def _publish(self, owner: str, mappings: list[PortMapping]) -> None:
         address = self._pool.address_of(owner)
@@ -471,31 +371,19 @@ class BridgeNetwork:
             log.warning("cannot undo an attach", extra={"sandbox": sandbox_id, "cause": str(err)})
 
     def _detach(self, sandbox_id: str) -> None:
-        self._delete_later([device_of(sandbox_id)])
+        self._devices.delete_later([device_of(sandbox_id)])
         self._ports.release(sandbox_id, self._tables)
         self._publish_inside()
         self._private.release(sandbox_id, self._tables)
         for pool in self._pools:
             pool.release(sandbox_id)
 
-    def _delete_later(self, devices: list[str]) -> None:
-        if not devices:
-            return
-        self._routes.request(*(links.retire_link(device, self._deleted, GONE) for device in devices))
-        if self._deletion is None or self._deletion.running() or self._deletion.done():
-            self._deletion = self._deleter.submit(self._delete_group)
-
-    def _delete_group(self) -> None:
-        with Netlink() as routes:
-            try:
-                routes.request(links.delete_group(self._deleted, tolerated=GONE))
-            except NetlinkError as err:
-                log.warning("cannot delete devices of stopped pods", extra={"cause": str(err)})
-
     def _reconcile(self, live: set[str]) -> None:
         live_devices = {device_of(sandbox_id) for sandbox_id in live}
-        ports = [links.parse_link(response).name for response in self._routes.request(links.dump_ports(self._index))]
-        self._delete_later([name for name in ports if name not in live_devices])
+        ports = [
+            links.parse_link(response).name for response in self._routes.request(links.dump_ports(self._devices.index))
+        ]
+        self._devices.delete_later([name for name in ports if name not in live_devices])
         self._ports.reconcile(live, self._tables)
         self._publish_inside()
         self._private.reconcile(live, self._tables)
@@ -503,9 +391,9 @@ class BridgeNetwork:
             pool.reconcile(live)
 
     def _teardown(self) -> None:
-        if self._index:  # otherwise the kernel has refused to create the bridge
+        if self._devices.index:  # otherwise the kernel has refused to create the bridge
             self._reconcile(set())
-        self._index = 0
+        self._devices.index = 0
         if self._namespace:
             self._namespace.remove(self._routes)
             self._firewall.close(self._namespace.link)
@@ -516,50 +404,3 @@ class BridgeNetwork:
             kernel.close()
         if self._namespace:
             self._namespace.close()
-
-    @staticmethod
-    def _find(kernel: Netlink, device: str) -> Link:
-        return links.parse_link(kernel.request(links.get_link(device))[0])
-
-
-async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
-    """Watch the bridges and undo other programs' changes to them, until canceled.
-
-    ``bridges`` is keyed by nftables table name. The caller may add bridges at any time, and must remove a bridge before
-    closing it.
-    """
-
-    def current() -> Iterable[BridgeNetwork]:
-        return (bridges[table] for table in list(bridges) if table in bridges)
-
-    async def check_filters() -> None:
-        known = None
-        for bridge in current():
-            try:
-                known = await bridge.check_filters(known)
-            except OSError as err:
-                log.warning("cannot check the firewalls", extra={"table": bridge.table, "cause": str(err)})
-
-    async def repair(is_complete: bool) -> None:
-        # Only one bridge checks IP forwarding, because the cost of that check grows with the number of bridges.
-        keeper = max(current(), key=lambda bridge: bridge.has_ipv6, default=None)
-        for bridge in current():
-            try:
-                if is_complete or bridge is keeper:
-                    await bridge.repair(with_forwarding=bridge is keeper)
-            except NetworkError as err:
-                log.warning("cannot repair the pod network", extra={"cause": str(err)})
-
-    async with TaskGroup() as tasks:
-        tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
-        with forwarding.Monitor() as changes:
-            while True:
-                due = time.monotonic() + until_tick(CHECK_INTERVAL_S)
-                while await changes.wait(due - time.monotonic()):
-                    await repair(is_complete=False)
-                await repair(is_complete=True)
-
-
-def device_of(sandbox_id: str) -> str:
-    """The name of the node's end of a pod's veth pair (at most 15 characters)."""
-    return f"veth{sandbox_id[:11]}"

@@ -19,13 +19,14 @@ from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.creation import create_container
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.events import Kind
-from knarr.cri_runtime.pod.execs import Execs, ExecSession
+from knarr.cri_runtime.pod.execs import Execs
 from knarr.cri_runtime.pod.extensions import exec_options, exit_handler_args, opens_immediately, terminal_size
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.lifecycle import require_ready
 from knarr.cri_runtime.pod.resources import update_resources
 from knarr.cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
+from knarr.cri_runtime.pod.sessions import ExecSession
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.cri_runtime.pod.stats import Stats

@@ -1,4 +1,4 @@
-"""The supervisor's event loop: waits for process exits, requests and timers, and applies the rules of policy.py.
+"""The supervisor's event loop: waits for process exits and timers, and serves the requests of ``ctl``.
 
 Over a socket, ``ctl up`` requests what to start (``start``) and what to keep running (``keep``), and ``ctl status``
 queries what happened (``status``). The supervisor keeps no state in files and may be killed at any time: components
@@ -13,95 +13,29 @@ import fcntl
 import json
 import os
 import select
-import signal
 import sys
 import time
 from contextlib import suppress
 
-from knarr.ctl.supervisor import children, logs, policy, probe
-from knarr.ctl.supervisor.address_watcher import AddressWatcher
+from knarr.ctl.supervisor import children, policy
 from knarr.ctl.supervisor.fork_client import ForkServer
-from knarr.ctl.supervisor.renewer import Renewer
-from knarr.ctl.supervisor.spec import ComponentSpec, Job, describe_exit, exit_reason
-from knarr.ctl.supervisor.state import Child, Request, unknown_status
-from knarr.linux import compat
-from knarr.processes import liveness
+from knarr.ctl.supervisor.poller import call_safely
+from knarr.ctl.supervisor.spec import ComponentSpec, Job
+from knarr.ctl.supervisor.state import Child, Request
+from knarr.ctl.supervisor.timers import Timers
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from typing import Any, NoReturn
+    from typing import Any
 
-LOGS_INTERVAL_S = 10.0
-PROBE_INTERVAL_S = 120.0
-BACKUP_CHECK_INTERVAL_S = 900.0
-EVENT_DELAY_S = 5.0
-"""How long to wait before reporting restarts as Kubernetes Events, so that several can be sent together."""
-NEVER = float("inf")
-NEEDS_INTERVAL_S = 0.2
-"""How often to check whether a component's dependencies accept connections."""
 REQUEST_BYTES_MAX = 1 << 22
-RETRY_S = 1.0
-"""The pause after an unexpected failure, whose cause may persist."""
 
 
-def write_log(level: str, text: str) -> None:
-    """Write a line to the supervisor's log, in the format of the components' logs. On a full disk it is lost."""
-    stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
-    with suppress(OSError):
-        os.write(2, os.fsencode(f"{stamp}.{int(time.time() % 1 * 1000):03d}Z {level} supervisor {text}\n"))
-
-
-def call_safely(work: Callable[[], None]) -> None:
-    """Call ``work``, and log a failure. The supervisor continues, because nothing would restart it."""
-    try:
-        work()
-    except Exception as err:
-        write_log("ERROR", f"continues after a failure: {err!r}")
-        time.sleep(RETRY_S)
-
-
-def reap(pid: int) -> int:
-    """Wait for a child process to exit, and return its wait status."""
-    return os.waitpid(pid, 0)[1]
-
-
-class Supervisor:
-    """The supervisor's event loop and state.
+class Supervisor(Timers):
+    """The supervisor's event loop, and the requests that it serves.
 
     A request ``{"do": NAME}`` is handled by the method ``do_NAME``, which returns True to keep the connection open.
     """
-
-    def __init__(self, run: str, log: str) -> None:
-        self.run = run
-        self.log = log
-        self.children: dict[str, Child] = {}
-        self.restart = True
-        self.log_bytes_max = 10 << 20
-        self.log_files = 5
-        self.poll = select.poll()
-        self.handlers: dict[int, Callable[[], None]] = {}
-        self.logs_at = time.monotonic() + LOGS_INTERVAL_S
-        self.is_rotating = False
-        """Whether a child process rotates logs now."""
-        self.probe_at = time.monotonic() + PROBE_INTERVAL_S
-        self.events: list[str] = []
-        """The events that are not yet reported to the cluster."""
-        self.events_env: Mapping[str, str] = {}
-        self.events_at = NEVER
-        self.events_argv: list[str] = []
-        """The command that reports component restarts as Kubernetes Events."""
-        self.backup = Job()
-        """The periodic backup job. Its command is empty on worker nodes."""
-        self.backup_at = time.monotonic() + BACKUP_CHECK_INTERVAL_S
-        self.probe_check_at = NEVER
-        """When to check for responses to probes."""
-        self.address_watcher = AddressWatcher(self.reap)
-        self.renewer = Renewer(self.wait, lambda text: write_log("ERROR", text))
-        self.slowness = 1.0
-        """How many times slower this host's CPU is than a typical CPU."""
-        self.forks: ForkServer | None = None
-        """The fork server, if any, which starts components faster and lets them share memory."""
 
     def serve(self, path: str) -> None:
         """Listen at ``path``, and handle events until killed."""
@@ -119,254 +53,6 @@ class Supervisor:
                 if fd in self.handlers:
                     call_safely(self.handlers[fd])
             call_safely(lambda: self.run_timers(time.monotonic()))
-
-    def on(self, fd: int, handler: Callable[[], None]) -> None:
-        """Call ``handler`` whenever ``fd`` is readable."""
-        self.handlers[fd] = handler
-        self.poll.register(fd, select.POLLIN)
-
-    def off(self, fd: int) -> None:
-        """Stop watching ``fd``."""
-        if self.handlers.pop(fd, None):
-            self.poll.unregister(fd)
-
-    # -- timers ----------------------------------------------------------------------------------------------------
-
-    def due_times(self) -> list[float]:
-        """Return the deadlines of all timers."""
-        return [
-            self.logs_at,
-            self.probe_at,
-            self.probe_check_at,
-            self.events_at,
-            self.backup_at,
-            self.address_watcher.check_at,
-            self.renewer.check_at,
-            *(child.starts_at for child in self.children.values() if child.starts_at is not None),
-        ]
-
-    def run_timers(self, now: float) -> None:
-        """Run the timers that are due, such as component restarts, log rotation, backups and liveness probes."""
-        for child in self.children.values():
-            if child.starts_at is not None and child.starts_at <= now:
-                if all(self.listens(name) for name in child.part.needs):
-                    self.restart_child(child)
-                else:
-                    child.starts_at = now + NEEDS_INTERVAL_S
-        if self.logs_at <= now:
-            self.logs_at = now + LOGS_INTERVAL_S
-            self.rotate()
-        if self.events_at <= now:
-            self.events_at = NEVER
-            self.record_events()
-        if self.backup_at <= now:
-            self.backup_at = now + BACKUP_CHECK_INTERVAL_S
-            self.back_up()
-        if self.address_watcher.check_at <= now:
-            self.address_watcher.check(now)
-        if self.renewer.check_at <= now:
-            self.renewer.check(now)
-        if self.probe_at <= now:
-            self.probe_at = now + PROBE_INTERVAL_S
-            self.send_probes(now)
-        if self.probe_check_at <= now:
-            self.probe_check_at = NEVER
-            self.check_probes(now)
-
-    def listens(self, name: str) -> bool:
-        """Return whether a component accepts connections. Unsupervised components are assumed to do so."""
-        child = self.children.get(name)
-        if child is None:
-            return True
-        if not child.pid:
-            return False
-        address = child.part.address
-        is_local = address.startswith("unix:")
-        with suppress(OSError, ValueError):
-            connection = _socket.socket(_socket.AF_UNIX if is_local else _socket.AF_INET)
-            try:
-                connection.settimeout(1.0)
-                host, _, port = address.rpartition(":")
-                connection.connect(address.removeprefix("unix://") if is_local else (host, int(port)))
-            finally:
-                connection.close()
-            return True
-        return False
-
-    def rotate(self) -> None:
-        """Rotate the logs that have become too large. Exits if the cluster was deleted."""
-        if not os.path.isdir(self.run):  # noqa: PTH112
-            write_log("WARNING", f"{self.run} is gone: exiting")
-            sys.exit(0)
-        all_logs = (self.log, *(child.part.log for child in self.children.values()))
-        large = [log for log in all_logs if children.size_of(log) > self.log_bytes_max]
-        if not large or self.is_rotating:
-            return
-        try:
-            pid = os.fork()  # versions without rotation left logs of any size, and to copy them may take minutes
-        except OSError as err:
-            write_log("WARNING", f"cannot rotate logs: {err}")
-            return
-        if pid == 0:
-            self.rotate_all(large)
-        self.reap(pid, lambda: setattr(self, "is_rotating", False))
-        self.is_rotating = True
-
-    def rotate_all(self, large: list[str]) -> NoReturn:
-        """Rotate logs, and exit. This runs in a child of the supervisor."""
-        try:
-            os.closerange(3, 4096)  # the supervisor's sockets and locks
-            for log in large:
-                try:
-                    logs.rotate(log, self.log_bytes_max, self.log_files)
-                except OSError as err:
-                    write_log("WARNING", f"cannot rotate {log}: {err}")
-        finally:
-            os._exit(0)
-
-    def reap(self, pid: int, then: Callable[[], None] = lambda: None) -> None:
-        """Register ``then`` to be called when the child process ``pid`` exits."""
-        self.wait(pid, lambda status: then())
-
-    def wait(self, pid: int, then: Callable[[int], None]) -> None:
-        """Register ``then`` to be called with the wait status when the child process ``pid`` exits."""
-        pidfd = compat.pidfd_open(pid)
-
-        def on_exit() -> None:
-            status = reap(pid)
-            self.off(pidfd)
-            os.close(pidfd)
-            then(status)
-
-        self.on(pidfd, on_exit)
-
-    def record_events(self) -> None:
-        """Start a program that records the pending events in the cluster."""
-        events, self.events = self.events, []
-        try:
-            self.reap(os.posix_spawn(self.events_argv[0], [*self.events_argv, *events], self.events_env))
-        except OSError as err:
-            write_log("WARNING", f"cannot record events for restarts: {err}")
-
-    def back_up(self) -> None:
-        """Start the program that writes a backup, if the newest one is old enough."""
-        job = self.backup
-        if job.argv and policy.is_backup_due(time.time() - children.newest_mtime(job.directory, ".tar")):
-            self.reap(os.posix_spawn(job.argv[0], job.argv, job.env))
-
-    # -- components ------------------------------------------------------------------------------------------------
-
-    def start(self, child: Child) -> None:
-        """Start a component. Raises OSError."""
-        child.starts_at = None
-        child.log_size = children.size_of(child.part.log)
-        if self.forks is not None and (pid := self.forks.start(child.part)):
-            self.watch(child, pid, self.forks.reap)
-        else:
-            pid = children.spawn(child.part)
-            self.watch(child, pid, reap)
-        try:
-            children.write_pid(child.part.pid_file, pid)
-        except OSError as err:  # perhaps the disk is full; ctl also finds components by their command lines
-            write_log("WARNING", f"cannot record the pid of {child.part.name}: {err}")
-
-    def watch(self, child: Child, pid: int, reap: Callable[[int], int | None]) -> None:
-        """Watch the process ``pid`` of a component for its exit. Raises ProcessLookupError."""
-        child.pidfd = compat.pidfd_open(pid)
-        child.pid = pid
-        child.reap = reap
-        child.starts_at = None
-        child.started_at = time.monotonic()
-        child.has_responded = False
-        child.kill_reason = ""
-        self.on(child.pidfd, lambda: self.handle_exit(child))
-
-    def restart_child(self, child: Child) -> None:
-        """Restart a component that has exited."""
-        child.restarts += 1
-        try:
-            self.start(child)
-        except OSError as err:
-            self.handle_failure(child, f"cannot be started: {err}", 0.0)
-        else:
-            write_log("INFO", f"{child.part.name} was restarted (pid {child.pid})")
-            self.events.append(f"{child.part.name} {child.reason}, and was restarted")
-            self.events_env = child.part.env
-            self.events_at = time.monotonic() + EVENT_DELAY_S
-
-    def handle_exit(self, child: Child) -> None:
-        """Handle a component's exit by notifying any waiting client, or by scheduling a restart."""
-        self.off(child.pidfd)
-        os.close(child.pidfd)
-        self.cancel_probe(child)
-        status = child.reap(child.pid)
-        code = None if status is None else os.waitstatus_to_exitcode(status)
-        outcome = child.kill_reason or ("exited with an unknown code" if code is None else describe_exit(code))
-        child.pid = 0
-        child.pidfd = -1
-        if child.watcher is not None:
-            child.watcher.respond({"ended": outcome})
-        elif child.is_removed:  # it was stopped on purpose
-            del self.children[child.part.name]
-            return
-        last_line = children.last_line(child.part.log, child.log_size)
-        self.handle_failure(child, exit_reason(outcome, code, last_line), time.monotonic() - child.started_at)
-
-    def handle_failure(self, child: Child, reason: str, ran_s: float) -> None:
-        """Record why a component is not running, and schedule its next start."""
-        child.reason = reason
-        child.ended_at = time.time()
-        child.failures = policy.failures_after(child.failures, ran_s)
-        write_log("WARNING", f"{child.part.name} {reason}")
-        self.schedule_start(child)
-
-    def schedule_start(self, child: Child) -> None:
-        """Decide when to start a component that is not running."""
-        if child.should_restart and self.restart and child.watcher is None:
-            child.starts_at = time.monotonic() + policy.backoff_s(child.failures, child.part.backoff_max_s)
-
-    # -- probes ----------------------------------------------------------------------------------------------------
-
-    def send_probes(self, now: float) -> None:
-        """Probe all running components."""
-        for child in self.children.values():
-            if child.pid and child.should_restart and child.pending_probe is None and self.restart:
-                child.pending_probe = probe.LivenessProbe(child.part, child.pid)
-                self.probe_check_at = now + liveness.CHECK_INTERVAL_S
-
-    def check_probes(self, now: float) -> None:
-        """Check which components have responded, and kill those that hang."""
-        unresponsive = []
-        for child in self.children.values():
-            if child.pending_probe is None:
-                continue
-            if child.pending_probe.has_response():
-                child.pending_probe = None
-                child.has_responded = True
-                child.hangs = 0
-            elif not (child.should_restart and self.restart):
-                self.cancel_probe(child)
-            else:
-                unresponsive.append((child, child.pending_probe.silence))
-                self.probe_check_at = now + liveness.CHECK_INTERVAL_S
-        absent = {name for name, child in self.children.items() if child.pending_probe is not None or not child.pid}
-        for child, silence in unresponsive:
-            silence.count(self.slowness)
-            if not child.has_responded and absent.intersection(child.part.needs):
-                silence.effective_s = 0.0  # it cannot start yet
-            if liveness.is_hung(silence.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
-                child.hangs += 1
-                child.kill_reason = silence.describe_kill()
-                with suppress(ProcessLookupError):  # it has just exited
-                    compat.pidfd_send_signal(child.pidfd, signal.SIGKILL)
-
-    def cancel_probe(self, child: Child) -> None:
-        """Cancel the component's pending liveness probe, if any."""
-        if child.pending_probe is not None:
-            child.pending_probe.close()
-            child.pending_probe = None
-
-    # -- requests --------------------------------------------------------------------------------------------------
 
     def accept(self) -> None:
         """Accept a connection."""
@@ -474,19 +160,6 @@ class Supervisor:
                 self.adopt(child, **spec["process"])
         request.respond({})
         return False
-
-    def adopt(self, child: Child, pid: int, started_ticks: int) -> None:
-        """Watch a component that another process has started."""
-        try:
-            self.watch(child, pid, unknown_status)
-        except OSError:
-            self.schedule_start(child)
-            return
-        if children.started_ticks(pid) != started_ticks:  # checked now, since the pidfd keeps the pid from being reused
-            self.handle_exit(child)
-            return
-        child.part.env = children.environment(pid) or child.part.env
-        child.log_size = children.size_of(child.part.log)
 
     def do_expect(self, request: Request, message: dict[str, Any]) -> bool:
         """Update the IP address and the settings file that the supervisor watches for changes."""

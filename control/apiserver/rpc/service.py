@@ -4,39 +4,41 @@ import asyncio
 import json
 import logging
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from socket import gethostname
-from typing import Any, Protocol
+from typing import Any
 
 import grpc
 from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import DecodeError as ProtobufError
-from google.protobuf.message import Message
 
-from knarr.concurrency.cpu_budget import check_budget
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.admission.warnings import deprecations
 from knarr.control.api.custom.definitions import is_named
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import UnknownKind, by_name
-from knarr.control.api.serialization.scalars import JSON
+from knarr.control.api.kinds import UnknownKind
 from knarr.control.apiserver.admission.warnings import collect_warnings
-from knarr.control.apiserver.auth.authorization import authorize, resolve_impersonation
-from knarr.control.apiserver.auth.revocation import require_not_revoked
 from knarr.control.apiserver.diagnostics import insight
-from knarr.control.apiserver.identity import User, user_of
 from knarr.control.apiserver.nodes.relay import NodeRelay
 from knarr.control.apiserver.objects import account_tokens, pods
 from knarr.control.apiserver.objects.apply import require_manager
-from knarr.control.apiserver.objects.reader import Event, Listing, select
-from knarr.control.apiserver.objects.registry import DeleteOptions, Registry
+from knarr.control.apiserver.objects.reader import select
+from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.objects.workload_images import wait_for_change, workload_images
-from knarr.control.apiserver.requests.request import Attributes
 from knarr.control.apiserver.rpc import tables
 from knarr.control.apiserver.rpc.commands import CommandServicer
 from knarr.control.apiserver.rpc.decorators import stream_handler, unary_handler
+from knarr.control.apiserver.rpc.messages import (
+    as_writer,
+    delete_options,
+    describe_resource,
+    list_response,
+    object_response,
+    watch_event,
+)
+from knarr.control.apiserver.rpc.streams import PODS, PodStreams
 from knarr.control.apiserver.store.cache import pack
 from knarr.control.apiserver.store.feed import DEFINITIONS
 from knarr.control.apiserver.ui.server import WebUI
@@ -49,15 +51,12 @@ from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr import insight_pb2 as insight_pb
-from knarr.protos.knarr import stream_pb2 as stream
 from knarr.protos.knarr.tables_pb2 import Table, TablesRequest, TablesResponse
-from knarr.rpc.http2.call import authenticated_once, keeps_requests
 
 log = logging.getLogger(__name__)
 
 KUBERNETES = f"v{KUBERNETES_MINOR}"
 WATCH_S_MIN, WATCH_S_MAX = 1800.0, 3600.0
-PODS = by_name("pods")
 READABLE = ("", "status", "approval", "ephemeralcontainers", "resize")
 """The subresources for which Get returns the whole object. The empty string means the main resource."""
 
@@ -67,18 +66,9 @@ PATCH_TYPES = {
     pb.PatchRequest.STRATEGIC: "strategic",
     pb.PatchRequest.APPLY: "apply",
 }
-PROPAGATION = {
-    pb.DeleteOptions.PROPAGATION_UNSPECIFIED: "",
-    pb.DeleteOptions.BACKGROUND: "Background",
-    pb.DeleteOptions.FOREGROUND: "Foreground",
-    pb.DeleteOptions.ORPHAN: "Orphan",
-}
-EVENT_TYPES: dict[str, Any] = {
-    name: pb.WatchEvent.Type.Value(name) for name in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK")
-}
 
 
-class Cluster(CommandServicer):
+class Cluster(PodStreams, CommandServicer):
     """Implements the service defined in protos/knarr/cluster.proto."""
 
     def __init__(self, registry: Registry, relay: NodeRelay, page: WebUI | None = None) -> None:
@@ -92,10 +82,12 @@ class Cluster(CommandServicer):
         kind = self._kind(request.type)
         self._authorize(context, "get", kind, request.namespace, request.name, request.subresource)
         if request.subresource == "scale":
-            return _object(await self._registry.get_scale(kind, request.namespace, request.name), deprecations(kind))
+            return object_response(
+                await self._registry.get_scale(kind, request.namespace, request.name), deprecations(kind)
+            )
         if request.subresource not in READABLE:
             raise errors.MethodNotAllowed(f"{kind.resource}/{request.subresource} cannot be read with Get")
-        return _object(await self._registry.get(kind, request.namespace, request.name), deprecations(kind))
+        return object_response(await self._registry.get(kind, request.namespace, request.name), deprecations(kind))
 
     @unary_handler
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
@@ -107,7 +99,7 @@ class Cluster(CommandServicer):
         selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         version = request.resource_version, request.resource_version_match
         page = await self._registry.list(selection, request.limit, request.continue_token, *version)
-        return await compute(_listing, page, kind)
+        return await compute(list_response, page, kind)
 
     @unary_handler
     async def Tables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> TablesResponse:
@@ -134,7 +126,7 @@ class Cluster(CommandServicer):
         try:
             async with asyncio.timeout(limit_s), aclosing(events) as stream_of_events:
                 async for event in stream_of_events:
-                    yield _watch_event(event)
+                    yield watch_event(event)
         except TimeoutError:
             return
 
@@ -143,9 +135,9 @@ class Cluster(CommandServicer):
         """Create an object."""
         obj, kind = self._unpack(request.object)
         namespace = request.namespace or obj.metadata.namespace
-        user = _as_writer(self._authorize(context, "create", kind, namespace), request, context)
+        user = as_writer(self._authorize(context, "create", kind, namespace), request, context)
         with collect_warnings(kind) as warnings:
-            return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
+            return object_response(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
 
     @unary_handler
     async def Update(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
@@ -155,13 +147,13 @@ class Cluster(CommandServicer):
         obj, kind = self._unpack(request.object)
         name, namespace = obj.metadata.name, obj.metadata.namespace
         user = self._authorize(context, "update", kind, namespace, name, request.subresource)
-        user = _as_writer(user, request, context)
+        user = as_writer(user, request, context)
         with collect_warnings(kind) as warnings:
             # Over gRPC, a status update writes nothing else. Over HTTP, Kubernetes' rule applies.
             changed = await self._registry.update(
                 obj, request.subresource, user, request.dry_run, only_status=request.subresource == "status"
             )
-            return _object(changed, warnings)
+            return object_response(changed, warnings)
 
     async def _update_scale(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         kind = self._kind(request.type)
@@ -169,8 +161,10 @@ class Cluster(CommandServicer):
         if not request.object.Unpack(scale):
             raise errors.BadRequest(f"subresource scale takes an autoscaling/v1 Scale, got {request.object.type_url!r}")
         user = self._authorize(context, "update", kind, scale.metadata.namespace, scale.metadata.name, "scale")
-        user = _as_writer(user, request, context)
-        return _object(await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind))
+        user = as_writer(user, request, context)
+        return object_response(
+            await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind)
+        )
 
     @unary_handler
     async def Patch(self, request: pb.PatchRequest, context: grpc.aio.ServicerContext) -> pb.Object:
@@ -185,19 +179,21 @@ class Cluster(CommandServicer):
         except ValueError as err:
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name
-        write_args = request.subresource, _as_writer(user, request, context), request.dry_run
+        write_args = request.subresource, as_writer(user, request, context), request.dry_run
         with collect_warnings(kind) as warnings:
             if patch_type == "apply":
                 require_manager(request.field_manager)
-                return _object((await self._registry.apply(*target, body, *write_args, request.force))[0], warnings)
-            return _object(await self._registry.patch(*target, patch_type, body, *write_args), warnings)
+                return object_response(
+                    (await self._registry.apply(*target, body, *write_args, request.force))[0], warnings
+                )
+            return object_response(await self._registry.patch(*target, patch_type, body, *write_args), warnings)
 
     @unary_handler
     async def Delete(self, request: pb.DeleteRequest, context: grpc.aio.ServicerContext) -> pb.DeleteResponse:
         """Delete an object, or mark it for deletion."""
         kind = self._kind(request.type)
         user = self._authorize(context, "delete", kind, request.namespace, request.name)
-        options = _options(request.options)
+        options = delete_options(request.options)
         obj, gone = await self._registry.delete(kind, request.namespace, request.name, options, user)
         return pb.DeleteResponse(object=pack(obj), gone=gone, warnings=deprecations(kind))
 
@@ -209,7 +205,9 @@ class Cluster(CommandServicer):
         kind = self._kind(request.type)
         user = self._authorize(context, "deletecollection", kind, request.namespace, fields=request.field_selector)
         selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
-        return _listing(await self._registry.delete_collection(selection, _options(request.options), user), kind)
+        return list_response(
+            await self._registry.delete_collection(selection, delete_options(request.options), user), kind
+        )
 
     @unary_handler
     async def Bind(self, request: pb.BindRequest, context: grpc.aio.ServicerContext) -> pb.BindResponse:
@@ -222,7 +220,7 @@ class Cluster(CommandServicer):
     async def Evict(self, request: pb.EvictRequest, context: grpc.aio.ServicerContext) -> pb.EvictResponse:
         """Delete a pod if its disruption budget allows it."""
         user = self._authorize(context, "create", PODS, request.namespace, request.pod, "eviction")
-        await pods.evict(self._registry, request.namespace, request.pod, _options(request.options), user)
+        await pods.evict(self._registry, request.namespace, request.pod, delete_options(request.options), user)
         return pb.EvictResponse()
 
     @unary_handler
@@ -233,62 +231,7 @@ class Cluster(CommandServicer):
         if not request.request.Unpack(token_request):
             raise errors.BadRequest(f"not an authentication.k8s.io/v1 TokenRequest: {request.request.type_url!r}")
         user = self._authorize(context, "create", account_tokens.ACCOUNTS, namespace, name, "token")
-        return _object(await account_tokens.create_token(self._registry, namespace, name, token_request, user))
-
-    @authenticated_once
-    @stream_handler
-    async def Log(
-        self, request: stream.LogRequest, context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.LogChunk]:
-        """Stream a container's log from its node."""
-        target = request.target
-        self._authorize(context, "get", PODS, target.namespace, target.pod, "log")
-        async for chunk in self._relay.log(request):
-            yield chunk
-
-    @authenticated_once
-    @keeps_requests
-    @stream_handler
-    async def Exec(
-        self, request_iterator: AsyncIterator[stream.ExecRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.StreamResponse]:
-        """Run a command in a container, on its node."""
-        first = await _first(request_iterator, "start")
-        target = first.start.target
-        user = self._authorize(context, "create", PODS, target.namespace, target.pod, "exec")
-        await self._admit_stream(user, "exec", target, command=list(first.start.command))
-        async with aclosing(self._relay.exec(first, request_iterator)) as messages:
-            async for message in messages:
-                yield message
-
-    @authenticated_once
-    @keeps_requests
-    @stream_handler
-    async def Attach(
-        self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.StreamResponse]:
-        """Attach to the main process of a container, on its node."""
-        first = await _first(request_iterator, "start")
-        target = first.start.target
-        user = self._authorize(context, "create", PODS, target.namespace, target.pod, "attach")
-        await self._admit_stream(user, "attach", target)
-        async with aclosing(self._relay.attach(first, request_iterator)) as messages:
-            async for message in messages:
-                yield message
-
-    @authenticated_once
-    @stream_handler
-    async def PortForward(
-        self, request_iterator: AsyncIterator[stream.PortForwardRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.PortForwardResponse]:
-        """Forward one TCP connection to a pod, through its node."""
-        first = await _first(request_iterator, "start")
-        user = self._authorize(context, "create", PODS, first.start.namespace, first.start.pod, "portforward")
-        await self._registry.connect(
-            PODS, first.start.namespace, first.start.pod, "portforward", user, {"ports": [first.start.port]}
-        )
-        async for message in self._relay.port_forward(first, request_iterator):
-            yield message
+        return object_response(await account_tokens.create_token(self._registry, namespace, name, token_request, user))
 
     @unary_handler
     async def Moment(self, request: insight_pb.MomentRequest, context: grpc.aio.ServicerContext) -> insight_pb.Moment:
@@ -330,7 +273,7 @@ class Cluster(CommandServicer):
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
         """List the served kinds, including kinds served by extension API servers."""
         self._authenticate(context)
-        resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
+        resources = [describe_resource(kind) for kind in self._registry.feed.kinds.served()]
         if self._registry.extension_servers is not None:
             others = self._registry.extension_servers.extend({"kind": "APIGroupDiscoveryList", "items": []})
             resources += [resource for resource in resources_in(others) if not resource.message]
@@ -391,36 +334,6 @@ class Cluster(CommandServicer):
             await self._registry.has_caught_up(feed.revision)
         return pb.WorkloadImagesResponse(images=sorted(workload_images(feed)))
 
-    def _caller(self, context: grpc.aio.ServicerContext) -> User:
-        """Return the authenticated user, or the impersonated user if any. Raises Unauthorized or Forbidden."""
-        return resolve_impersonation(
-            self._authenticate(context), context.invocation_metadata() or (), self._registry.feed
-        )
-
-    def _authenticate(self, context: grpc.aio.ServicerContext) -> User:
-        """Return the user identified by the caller's certificate. Raises Unauthorized."""
-        return require_not_revoked(user_of(context.auth_context()), self._registry.feed)
-
-    def _authorize(
-        self,
-        context: grpc.aio.ServicerContext,
-        verb: str,
-        kind: Kind,
-        namespace: str,
-        name: str = "",
-        subresource: str = "",
-        fields: str = "",
-    ) -> User:
-        """Authorize the request, and return the caller. Raises Unauthorized, Forbidden."""
-        user = self._caller(context)
-        authorize(user, Attributes.of(verb, kind, namespace, name, subresource, fields), self._registry.feed)
-        return user
-
-    async def _admit_stream(self, user: User, subresource: str, target: stream.ContainerRef, **options: JSON) -> None:
-        """Run admission for an exec or attach request. Raises ApiError if it is denied."""
-        options = {"container": target.container, **options}
-        await self._registry.connect(PODS, target.namespace, target.pod, subresource, user, options)
-
     def _kind(self, type_: pb.TypeRef) -> Kind:
         """Look up the requested kind.
 
@@ -446,80 +359,3 @@ class Cluster(CommandServicer):
             raise errors.BadRequest(str(err)) from err
         except ProtobufError as err:
             raise errors.BadRequest(f"the object is not a {name}: {err}") from err
-
-
-def _object(obj: Message, warnings: Sequence[str] = ()) -> pb.Object:
-    return pb.Object(object=pack(obj), warnings=warnings)
-
-
-def _listing(listing: Listing, kind: Kind) -> pb.ListResponse:
-    check_budget(len(listing.items))
-    return pb.ListResponse(
-        items=[pack(item) for item in listing.items],
-        resource_version=str(listing.revision),
-        continue_token=listing.continue_token,
-        remaining_item_count=listing.remaining,
-        warnings=deprecations(kind),
-    )
-
-
-def _watch_event(event: Event) -> pb.WatchEvent:
-    packed = None
-    if event.change is not None:
-        packed = event.change.packed(deleted=event.type == "DELETED")
-    elif event.initial is not None:
-        packed = pack(event.initial)
-    return pb.WatchEvent(
-        type=EVENT_TYPES[event.type],
-        object=packed,
-        resource_version=str(event.revision),
-        initial_events_end=event.initial_end,
-    )
-
-
-class _WriteRequest(Protocol):
-    @property
-    def field_manager(self) -> str: ...
-
-
-def _as_writer(user: User, request: _WriteRequest, context: grpc.aio.ServicerContext) -> User:
-    """Return ``user`` with the request's field manager, which defaults to the product name in the user agent."""
-    if name := request.field_manager:
-        # These are ctl's managers. kubectl has no gRPC, so the journal must not name it as the program.
-        return user.using("" if name == "ctl" or name.startswith("kubectl") else name, name)
-    return user.using("", str(dict(context.invocation_metadata() or ()).get("user-agent", "")).partition("/")[0])
-
-
-def _options(options: pb.DeleteOptions) -> DeleteOptions:
-    grace_s = options.grace_period_seconds if options.HasField("grace_period_seconds") else None
-    propagation = PROPAGATION.get(options.propagation, "")
-    preconditions = {"uid": options.uid, "resourceVersion": options.resource_version}
-    as_sent = {
-        "gracePeriodSeconds": grace_s,
-        "propagationPolicy": propagation or None,
-        "preconditions": {name: value for name, value in preconditions.items() if value} or None,
-    }
-    as_sent = {name: value for name, value in as_sent.items() if value is not None}
-    return DeleteOptions(grace_s, propagation, options.uid, options.resource_version, options.dry_run, as_sent)
-
-
-def _resource(kind: Kind) -> pb.Resource:
-    return pb.Resource(
-        type=pb.TypeRef(api_version=kind.api_version, kind=kind.kind),
-        plural=kind.plural,
-        singular=kind.singular,
-        short_names=kind.short_names,
-        namespaced=kind.namespaced,
-        subresources=kind.subresources,
-        categories=kind.categories,
-        message=kind.message.DESCRIPTOR.full_name,
-    )
-
-
-async def _first[Start: Message](requests: AsyncIterator[Start], member: str) -> Start:
-    """Return a stream's first message. Raises BadRequest unless its ``member`` field is set."""
-    async for request in requests:
-        if request.WhichOneof("message") == member:
-            return request
-        break
-    raise errors.BadRequest("the first message of the stream must be start")

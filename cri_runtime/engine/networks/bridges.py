@@ -19,7 +19,8 @@ from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
 from knarr.cri_runtime.linux.links import Address, Prefix
 from knarr.cri_runtime.network import host_routes
-from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
+from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork
+from knarr.cri_runtime.network.bridge_repair import repair_forever
 from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from knarr.cri_runtime.network.types import Attachment, PortMapping
 from knarr.cri_runtime.pod.isolation import isolation

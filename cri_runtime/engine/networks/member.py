@@ -19,7 +19,8 @@ from knarr.cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, N
 from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.linux import links
-from knarr.cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
+from knarr.cri_runtime.network.bridge import INTERFACE
+from knarr.cri_runtime.network.bridge_devices import EXISTS, GONE, device_of
 from knarr.cri_runtime.network.relay import Hop, Side
 from knarr.formats.go_json import zero_value
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu

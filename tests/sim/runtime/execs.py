@@ -7,7 +7,9 @@ from sim.runtime.processes import KILLED, Kernel
 from sim.runtime.programs import FOREVER
 
 from knarr.cri_runtime.pod.errors import ExecTimeout, ShimFailed, StartFailed
-from knarr.cri_runtime.pod.execs import DEFAULT_OPTIONS, AttachSession, Execs, Result, Session
+from knarr.cri_runtime.pod.exec_output import Result
+from knarr.cri_runtime.pod.execs import DEFAULT_OPTIONS, Execs
+from knarr.cri_runtime.pod.sessions import AttachSession, Session
 from knarr.cri_runtime.pod.state import Container, RuntimeState
 
 NO_STREAMS = (None, None, None)

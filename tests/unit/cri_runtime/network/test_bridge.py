@@ -17,7 +17,7 @@ import pytest
 
 from knarr.cri_runtime.linux.links import add_veth, get_link, parse_link
 from knarr.cri_runtime.network import BridgeNetwork, PodIdentity
-from knarr.cri_runtime.network.bridge import device_of
+from knarr.cri_runtime.network.bridge_devices import device_of
 from knarr.cri_runtime.network.errors import (
     AddressesExhausted,
     DeviceConflict,

@@ -155,7 +155,7 @@ DAMAGES = {
 async def test_damage_to_the_network_by_other_software_is_repaired(
     place: Topology, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge_repair.CHECK_INTERVAL_S", 0.1)
     await attach(network, place)
     for name, damage in DAMAGES.items():
         run("sh", "-ec", damage)
@@ -184,7 +184,7 @@ async def test_no_repair_outlives_its_cancellation(
         may_continue.wait()
         return repair(*args)
 
-    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.01 if step == "_repair" else 3600)
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge_repair.CHECK_INTERVAL_S", 0.01 if step == "_repair" else 3600)
     monkeypatch.setattr(network, step, paused)
     monitor = asyncio.create_task(network.keep())
     try:

@@ -15,7 +15,7 @@ from support.waiting import until_async
 
 from knarr.concurrency.tasks import cancel_and_wait
 from knarr.cri_runtime.network import BridgeNetwork
-from knarr.cri_runtime.network.bridge import repair_forever
+from knarr.cri_runtime.network.bridge_repair import repair_forever
 from knarr.cri_runtime.network.types import Subnet, UserNetwork
 from knarr.linux import forwarding, netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -132,7 +132,7 @@ async def test_only_containers_are_forwarded_until_the_last_network_is_gone(
     before = host_settings()
     (first, one), (second, two) = await host.start(1), await host.start(2)
     monkeypatch.setattr(
-        "knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000
+        "knarr.cri_runtime.network.bridge_repair.CHECK_INTERVAL_S", 1000
     )  # the kernel notifies of a new device
     monitor = asyncio.create_task(first.keep())
     await asyncio.sleep(0)
@@ -162,7 +162,7 @@ async def test_ipv6_is_forwarded_only_while_a_network_has_it(host: Host) -> None
 async def test_a_program_that_starts_later_takes_forwarding_over(
     host: Host, lan: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("knarr.cri_runtime.network.bridge.CHECK_INTERVAL_S", 1000)  # the kernel notifies of it
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge_repair.CHECK_INTERVAL_S", 1000)  # the kernel notifies of it
     network, container = await host.start()
     theirs = host.neighbor("port", 3, bridge="docker0")
     monitor = asyncio.create_task(network.keep())
@@ -307,7 +307,7 @@ async def test_a_check_of_many_bridges_reads_the_hosts_forwarding_once(
     repair_last = networks[-1]._repair
     monkeypatch.setattr(forwarding.Forwarding, "keep", lambda self: (steps.append(self._family), keep(self))[1])
     monkeypatch.setattr(networks[-1], "_repair", lambda *args: (repair_last(*args), steps.append("done")))
-    monkeypatch.setattr("knarr.cri_runtime.network.bridge.until_tick", lambda _: 0)
+    monkeypatch.setattr("knarr.cri_runtime.network.bridge_repair.until_tick", lambda _: 0)
     watcher = asyncio.create_task(repair_forever({network.table: network for network in networks}))
     await until_async(lambda: "done" in steps, "a check of all bridges")
     await cancel_and_wait(watcher)

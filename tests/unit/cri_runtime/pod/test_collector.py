@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from knarr.cri_runtime.pod import execs
-from knarr.cri_runtime.pod.execs import Collector
+from knarr.cri_runtime.pod import exec_output
+from knarr.cri_runtime.pod.exec_output import Collector
 
 
 async def test_a_remaining_writer_is_read_no_longer_than_a_full_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,7 +19,7 @@ async def test_a_remaining_writer_is_read_no_longer_than_a_full_pipe(monkeypatch
         assert reads < 1000
         return b"x" * size
 
-    monkeypatch.setattr(execs.os, "read", endless)
+    monkeypatch.setattr(exec_output.os, "read", endless)
     output = collector.finish()
     os.close(write)
     assert len(output) == 1 << 16

@@ -10,7 +10,7 @@ from knarr.cri_runtime.cgroups.base import CgroupError
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
 from knarr.cri_runtime.pod.errors import InvalidConfig, WrongState
-from knarr.cri_runtime.pod.execs import RESPONSE_MAX, truncate_output
+from knarr.cri_runtime.pod.exec_output import RESPONSE_MAX, truncate_output
 from knarr.cri_runtime.pod.extensions import ExecOptions
 from knarr.cri_runtime.pod.records import (
     ContainerRecord,

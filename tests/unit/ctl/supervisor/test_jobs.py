@@ -13,7 +13,7 @@ from knarr.ctl.local.host import processes, supervisor_client
 
 SUPERVISOR = """
 import os, sys
-from knarr.ctl.supervisor import loop, renewer
+from knarr.ctl.supervisor import logs, loop, renewer
 from knarr.ctl.supervisor.spec import Job
 
 run, log, trigger, *argv = sys.argv[1:]
@@ -34,7 +34,7 @@ TRIGGERS = {
     "renewal": "self.renewer.configure(argv, env, 0); self.renewer.check(renewer.INTERVAL_S)",
     "address": "self.address_watcher.expect("
     "dict(address='127.0.0.1', file='', content='', is_due=True, argv=argv, env=env))",
-    "rotation": "loop.logs.rotate = lambda *_: os.execv(argv[0], argv); self.log_bytes_max = -1; self.rotate()",
+    "rotation": "logs.rotate = lambda *_: os.execv(argv[0], argv); self.log_bytes_max = -1; self.rotate()",
 }
 JOB = """
 import os, signal, sys, time

@@ -21,8 +21,9 @@ from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.ctl.supervisor.loop import Child, Supervisor
+from knarr.ctl.supervisor.loop import Supervisor
 from knarr.ctl.supervisor.spec import ComponentSpec, Job
+from knarr.ctl.supervisor.state import Child
 from knarr.linux import compat
 from knarr.processes import liveness
 
@@ -214,8 +215,8 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
     """Runs the supervisor with shorter timeouts."""
     supervisor_client.stop(layout)
     launcher = (
-        "import sys; from knarr.ctl.supervisor import loop; from knarr.processes import liveness; "
-        "loop.PROBE_INTERVAL_S = liveness.CHECK_INTERVAL_S = 0.2; liveness.LIVENESS_TIMEOUT_S = 1; "
+        "import sys; from knarr.ctl.supervisor import loop, timers; from knarr.processes import liveness; "
+        "timers.PROBE_INTERVAL_S = liveness.CHECK_INTERVAL_S = 0.2; liveness.LIVENESS_TIMEOUT_S = 1; "
         "loop.main(*sys.argv[1:])"
     )
     with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
@@ -281,11 +282,11 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
 ROTATION = """
 import os, select, sys
 from pathlib import Path
-from knarr.ctl.supervisor import loop
+from knarr.ctl.supervisor import logs, loop
 
 gate = Path(sys.argv[1], "gate")
 os.mkfifo(gate)
-loop.logs.rotate = lambda *_: gate.read_bytes()
+logs.rotate = lambda *_: gate.read_bytes()
 supervisor = loop.Supervisor(sys.argv[1], sys.argv[1] + "/log")
 Path(sys.argv[1], "log").write_bytes(bytes(supervisor.log_bytes_max + 1))
 supervisor.rotate()
@@ -307,7 +308,10 @@ def test_log_rotation_does_not_block_the_supervisor(tmp_path: Path) -> None:
 
 def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
     supervisor_client.stop(layout)
-    launcher = "import sys; from knarr.ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
+    launcher = (
+        "import sys; from knarr.ctl.supervisor import loop, timers; "
+        "timers.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
+    )
     with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
         script = "import time\nfor number in range(3000):\n  print('x' * 99, flush=True)\ntime.sleep(60)"
         small = replace(SETTINGS, log_bytes_max=100_000, log_files=2)
