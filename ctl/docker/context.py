@@ -1,14 +1,12 @@
 """Implements ``ctl container context``, which creates a Docker context for programs such as editors."""
 
-import json
 import re
 from pathlib import Path
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.images.docker_contexts import context_file, selects
+from knarr.ctl.client.images.docker_contexts import context_file, selects, write_context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.storage.files import replace_file
 
 
 @cli.command("context")
@@ -26,9 +24,7 @@ def create_context(
     file = Path(context_file(name))
     socket = str(context.layout.engine_socket.absolute())
     if not file.exists():
-        endpoints = {"docker": {"Host": f"unix://{socket}", "SkipTLSVerify": False}}
-        file.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(file, json.dumps({"Name": name, "Metadata": {"Description": "knarr"}, "Endpoints": endpoints}))
+        write_context(name, f"unix://{socket}")
     elif not selects(name, socket):
         raise CtlError(
             f"the Docker context {name} already exists, and has another endpoint: choose another name with --name, or "

@@ -3,10 +3,11 @@
 import os
 import shlex
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.ctl.lib.defaults import TEST_ENGINE_VARIABLE
 from knarr.installation import installed
 lazy from knarr.storage.files import replace_file
 
@@ -14,6 +15,7 @@ NAMES = ("docker", "docker-compose", "kubectl", "kind", "minikube")
 """The programs that knarr stands in for."""
 MARK = "# Written by 'ctl "
 """How the second line begins in every script that knarr puts on a PATH."""
+_SELECTING = ("KNARR_STATE_DIR", "KUBECONFIG", "DOCKER_HOST", TEST_ENGINE_VARIABLE)
 
 # The shell looks for the real program, so that it is still found after knarr or its Python has been removed. The shim
 # of a version manager may lead back to this script, in the same process, so each candidate is tried only once.
@@ -49,29 +51,33 @@ def find_real(name: str) -> str:
     return ""
 
 
-def script_for(name: str, writer: str, *, hands_over: bool, state_dir: Path | None = None) -> bytes:
+def script_for(name: str, writer: str, *, hands_over: bool, variables: Mapping[str, str]) -> bytes:
     """Return a script that runs knarr's version of the program ``name``.
 
     Args:
         writer: the command of ctl that writes the script.
         hands_over: whether the script prefers a real program that is further down the PATH.
-        state_dir: the state directory to use if the caller selects none.
+        variables: defaults for environment variables that the caller has not set.
     """
     text = f"#!/bin/sh\n{MARK}{writer}'.\n"
     if hands_over:
         text += _HAND_OVER.format(name=name, mark=MARK)
-    if state_dir:
-        text += f'[ -n "$KNARR_STATE_DIR" ] || export KNARR_STATE_DIR={shlex.quote(str(state_dir))}\n'
+    for variable, value in variables.items():
+        text += f'[ -n "${variable}" ] || export {variable}={shlex.quote(value)}\n'
     # Users keep these scripts across upgrades, so this entry point must stay.
     command = [installed.python, "-P", "-c", f'from knarr.ctl.main import main; main("{name}")']
     return os.fsencode(f'{text}exec {shlex.join(command)} "$@"\n')
 
 
-def supply_missing(directory: Path, names: Sequence[str] = NAMES) -> None:
-    """Write the scripts of a test run into ``directory``, for the programs that the host lacks. Raises OSError."""
+def supply_missing(directory: Path, env: Mapping[str, str | None], names: Sequence[str] = NAMES) -> None:
+    """Write the scripts of a test run into ``directory``, for the programs that the host lacks. Raises OSError.
+
+    ``env`` is the run's environment. The scripts also select the run if a tool such as tox passes on only the PATH.
+    """
+    variables = {name: value for name in _SELECTING if (value := env.get(name))}
     for name in filter(_is_missing, names):
         directory.mkdir(exist_ok=True)
-        script = script_for(name, "test-cluster", hands_over=False)
+        script = script_for(name, "test-cluster", hands_over=False, variables=variables)
         replace_file(directory / name, script, 0o755, durable=False, shared=True)
 
 

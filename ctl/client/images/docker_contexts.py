@@ -4,13 +4,20 @@ Source: docs.docker.com, "Docker contexts", and the files that ``docker context 
 """
 
 import os
+lazy import json
 lazy from contextlib import suppress
 lazy from hashlib import sha256
 lazy from pathlib import Path
 
 from knarr.ctl.client.images.credentials import docker_config_file, read_config, warn_once
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.storage.files import replace_file, replacing
 lazy from knarr.storage.moved_paths import rewrite_json
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
 
 # ruff: noqa: PTH120
 # Importing pathlib takes longer than most commands that need this module.
@@ -34,6 +41,30 @@ def selects(name: str, engine_socket: str) -> bool:
             return False
     scheme, _, path = host.partition("://")
     return scheme == "unix" and os.path.realpath(path) == os.path.realpath(engine_socket)
+
+
+def change_config(path: str, change: Callable[[dict[str, Any]], object]) -> None:
+    """Update Docker's config file or a credentials file atomically, with its owner and the mode 0600."""
+    config = read_config(path)
+    change(config)
+    file = Path(path).resolve()  # it may be a symbolic link, for example into a repository of settings
+    try:
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        owner = (file if file.exists() else file.parent).stat()
+        with replacing(file, 0o600, shared=True) as out:
+            out.write(json.dumps(config, indent="\t", ensure_ascii=False).encode() + b"\n")
+            out.flush()
+            os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
+    except OSError as err:
+        raise CtlError(f"cannot write {path}: {err.strerror or err}") from err
+
+
+def write_context(name: str, host: str) -> None:
+    """Create or replace a Docker context. Raises OSError."""
+    file = Path(context_file(name))
+    endpoints = {"docker": {"Host": host, "SkipTLSVerify": False}}
+    file.parent.mkdir(parents=True, exist_ok=True)
+    replace_file(file, json.dumps({"Name": name, "Metadata": {"Description": "knarr"}, "Endpoints": endpoints}))
 
 
 def redirect_contexts(old_socket: str, new_socket: str) -> None:

@@ -1,9 +1,6 @@
 """Stores and removes registry credentials in Docker's config file or in ``$REGISTRY_AUTH_FILE``."""
 
 import json
-import os
-from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
@@ -16,8 +13,8 @@ from knarr.ctl.client.images.credentials import (
     registry_scope,
     run_helper,
 )
+from knarr.ctl.client.images.docker_contexts import change_config
 from knarr.ctl.lib.errors import CtlError
-from knarr.storage.files import replacing
 
 
 def store_login(scope: str, login: Login) -> str:
@@ -45,7 +42,7 @@ def store_login(scope: str, login: Login) -> str:
             del auths[old]
         auths[key] = entry
 
-    _change(path, add)
+    change_config(path, add)
     return "" if helper else path
 
 
@@ -62,7 +59,7 @@ def remove_login(scope: str) -> tuple[bool, list[str]]:
     if erased and run_helper(helper, "erase", name)[0]:
         raise CtlError(f"docker-credential-{helper} failed to erase the login, so you are still logged in to {scope}")
     if keys:
-        _change(path, lambda config: [config["auths"].pop(key, None) for key in keys])
+        change_config(path, lambda config: [config["auths"].pop(key, None) for key in keys])
     remaining = [
         other
         for other in others
@@ -74,19 +71,3 @@ def remove_login(scope: str) -> tuple[bool, list[str]]:
 def _key(scope: str) -> str:
     """Return a registry's key in the ``auths`` section. Docker Hub uses a special key."""
     return HUB_LOGIN_KEY if scope == DOCKER_HUB else scope
-
-
-def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
-    """Update a credentials file atomically, preserving its owner and setting its mode to 0600."""
-    config = read_config(path)
-    change(config)
-    file = Path(path).resolve()  # it may be a symbolic link, for example into a repository of settings
-    try:
-        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        owner = (file if file.exists() else file.parent).stat()
-        with replacing(file, 0o600, shared=True) as out:
-            out.write(json.dumps(config, indent="\t", ensure_ascii=False).encode() + b"\n")
-            out.flush()
-            os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
-    except OSError as err:
-        raise CtlError(f"cannot store logins in {path}: {err.strerror or err}") from err
