@@ -3,13 +3,13 @@
 import hashlib
 import os
 import shlex
-import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.real_programs import find_real
 from knarr.storage.files import replace_file
 
 HEADER = "#!/bin/sh\n# Written by 'ctl envtest'.\n"
@@ -42,7 +42,7 @@ def write_assets(directory: Path, report: Path | None = None) -> Path:
     directory = directory.absolute()
     python = shlex.join([sys.executable, "-P", "-m"])
     quoted = shlex.quote(str(directory))
-    kubectl = _installed_kubectl()
+    kubectl = find_real("kubectl")
     client = shlex.quote(kubectl) if kubectl else f"{python} knarr.ctl"
     export = f"export _KNARR_ENVTEST_REPORT={shlex.quote(str(report))}\n" if report else ""
     scripts = {
@@ -74,12 +74,6 @@ def variables_of(directory: Path) -> dict[str, str | None]:
         "ENVTEST": str(directory / SETUP),
         "USE_EXISTING_CLUSTER": None,
     }
-
-
-def _installed_kubectl() -> str | None:
-    """Return the first kubectl on PATH, skipping the wrapper scripts written by ``ctl envtest``."""
-    found = (shutil.which("kubectl", path=entry) for entry in os.get_exec_path())
-    return next((str(Path(path).absolute()) for path in found if path and not is_ours(Path(path))), None)
 
 
 def is_ours(path: Path) -> bool:

@@ -3,12 +3,12 @@
 import hashlib
 import os
 import shlex
-import shutil
 import sys
 from pathlib import Path
 
 from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.real_programs import find_real
 from knarr.storage.files import replace_file
 
 HEADER = "#!/bin/sh\n# Written by 'ctl env --kind'.\n"
@@ -36,7 +36,7 @@ FAR_FUTURE_S = 2**31 - 1
 def write_scripts() -> Path:
     """Create or update ``kind``, and a wrapper of ``docker`` if that is installed. Raises CtlError."""
     python = shlex.join([sys.executable, "-P", "-m"])
-    docker = _installed_docker()
+    docker = find_real("docker")
     scripts = {"kind": f'exec {python} knarr.ctl kind "$@"\n'}
     if docker:
         scripts["docker"] = DOCKER.format(python=python, docker=shlex.quote(docker))
@@ -51,19 +51,3 @@ def write_scripts() -> Path:
     except OSError as err:
         raise CtlError(f"cannot write to {directory}: {err.strerror}; XDG_CACHE_HOME chooses another cache") from err
     return directory
-
-
-def _installed_docker() -> str:
-    """Return the path of the real docker executable, skipping knarr's wrappers, or "" if it is not installed."""
-    for entry in os.get_exec_path():
-        if (path := shutil.which("docker", path=entry)) and not _is_wrapper(Path(path)):
-            return str(Path(path).absolute())
-    return ""
-
-
-def _is_wrapper(path: Path) -> bool:
-    try:
-        with path.open("rb") as file:
-            return file.read(len(HEADER)) in (HEADER.encode(), b"")  # a power cut can leave the file empty
-    except PermissionError:
-        return False

@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,6 +13,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
 from knarr.ctl.lib.kustomize.files import NAMES, Directory
 from knarr.ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
+from knarr.ctl.lib.real_programs import find_real
 
 PROGRAMS = {"kustomize": "build", "kubectl": "kustomize"}
 """The external programs to try, in order, each with its subcommand for building a kustomization."""
@@ -36,7 +36,7 @@ def build_externally(directory: Directory, refusal: KustomizeError) -> str:
     ``refusal`` is the built-in implementation's error. It is raised again if the external build fails too, unless it
     only reported an unsupported feature. Raises CtlError.
     """
-    program = next(filter(shutil.which, PROGRAMS), None)
+    program = next(filter(find_real, PROGRAMS), None)
     is_needed = isinstance(refusal, NeedsKustomize)
     if is_needed:
         _add_possible_sources(directory)
