@@ -13,6 +13,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.clients import store_access
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.directory import docker_problem, kubectl_problem
+from knarr.ctl.local.state.isolation import last_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
 lazy from knarr.ctl.kind.scripts import LINK_TARGETS, write_scripts
@@ -43,7 +44,7 @@ def env(
         _start_engine(context.layout)
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
-    if rootless_user() or os.access(context.layout.ptrace, os.F_OK):
+    if rootless_user() or last_isolation(context.layout).opens_ports_on_host:
         variables |= LOOPBACK_VARIABLES
     cleared = [name for name in DOCKER_OVERRIDES if name in os.environ]
     if not docker:
@@ -66,7 +67,7 @@ def _client_warnings(context: Context) -> Iterator[str]:
         yield f"{problem}: move the state directory"
     if problem := docker_problem(layout):
         yield f"{problem}: move the state directory"
-    elif not settings.has_node and not os.access(layout.ptrace, os.F_OK):
+    elif not settings.has_node and last_isolation(layout).needs_privileges:
         yield "nothing listens at DOCKER_HOST, because this cluster cannot run containers"
     elif _is_runtime_stopped(layout):
         with flags_repeated(context):

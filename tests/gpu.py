@@ -20,7 +20,7 @@ from pathlib import Path
 from knarr import CtlError, TemporaryCluster
 from knarr.containers.gpus import NVIDIA, find_gpus
 from knarr.ctl.local.doctor.checks import find_obstacles
-from knarr.ctl.local.host.rootless.isolation import was_ptrace
+from knarr.ctl.local.state.isolation import ptrace_marker
 from knarr.ctl.local.state.layout import Layout
 
 CTL = (sys.executable, "-P", "-m", "knarr.ctl")
@@ -70,7 +70,7 @@ class Trial:
         """Run the workloads in a temporary cluster."""
         os.environ["KNARR_ISOLATION"] = isolation
         with self._step(f"the cluster with {isolation}"), TemporaryCluster() as cluster:
-            if was_ptrace(Layout(cluster.state_dir)) != (isolation == "ptrace"):
+            if ptrace_marker(Layout(cluster.state_dir)).exists() != (isolation == "ptrace"):
                 raise CtlError("the cluster has started with the other isolation")
             self._environment = {name: value for name, value in (os.environ | cluster.env).items() if value is not None}
             python = self._make_image("kernel", sys.executable, [])

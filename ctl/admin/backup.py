@@ -42,7 +42,8 @@ from knarr.ctl.local.state.lock import exclusive, exclusive_cluster
 from knarr.ctl.local.state.losses import check_backup_keys
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.resolution import check, node_address, resolve_settings
-from knarr.ctl.local.state.settings import Settings, flag
+from knarr.ctl.local.state.setting_fields import flag
+from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.ctl.local.state.staging import check_free, staged
 from knarr.ctl.local.upstream.binaries import check_directory

@@ -56,7 +56,7 @@ def check_host(cluster: LocalCluster, starts_node: bool) -> None:
     Raises LocalClusterError if the node is to be started, and could not run containers. A node that is already running,
     or whose pods use an external runtime, only gets warnings.
     """
-    skipped = OF_NAMESPACES if cluster.settings.uses_ptrace else ()
+    skipped = () if cluster.settings.isolation.needs_privileges else OF_NAMESPACES
     results = examine([check for check in AT_STARTUP if check.name not in skipped], cluster.layout, cluster.settings)
     obstacles = list(filter(is_obstacle, results))
     if obstacles and starts_node and not cluster.settings.runtime:

@@ -3,15 +3,13 @@
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.host.rootless.namespaces import as_root
-from knarr.network.loopback.addresses import PASSWORD, TABLE
+from knarr.ctl.local.state.isolation import current_isolation, user_environment
 
 
 @cli.command(options_first=True)
@@ -25,19 +23,8 @@ def enter(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metava
     """
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     command = command or [os.environ.get("SHELL") or "sh"]
-    if isolation.is_active():
-        table = context.layout.runtime_state / TABLE
-        if not (table / PASSWORD).is_symlink():
-            raise CtlError(f"the cluster in {context.layout.state_dir} is not running: start it with 'ctl up'")
-        command = [
-            sys.executable,
-            "-P",
-            "-m",
-            "knarr.cri_runtime.ptrace_isolation.host_program",
-            str(table.absolute()),
-            *command,
-        ]
-    environment = {**isolation.user_environment(), "KNARR_STATE_DIR": str(context.layout.state_dir.absolute())}
+    command = current_isolation().command_in_network(context.layout, command)
+    environment = {**user_environment(), "KNARR_STATE_DIR": str(context.layout.state_dir.absolute())}
     for number in (signal.SIGINT, signal.SIGQUIT):  # the terminal sends them to the command, too
         signal.signal(number, lambda *_: None)
     try:

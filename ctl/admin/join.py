@@ -36,7 +36,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.resolution import check, node_address, node_name_of
-from knarr.ctl.local.state.settings import Settings, flag
+from knarr.ctl.local.state.setting_fields import flag
+from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.rpc.tls import default_context
 from knarr.storage.files import replace_file

@@ -68,7 +68,7 @@ from knarr.ctl.local.state.losses import loss_warnings
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.pki import ensure_key, ensure_pki, protect
 from knarr.ctl.local.state.resolution import resolve_settings
-from knarr.ctl.local.state.settings import flags
+from knarr.ctl.local.state.setting_fields import flags
 from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.local.upstream import choice
 from knarr.ctl.local.upstream.binaries import untested_warning

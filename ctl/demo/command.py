@@ -52,7 +52,7 @@ def demo(
     are simulated. That cluster chooses its own directory and ports, and --keep leaves it running.
     """
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
-    needs_namespaces = containers is not False and not isolation.runs_pods_with_ptrace(Layout(state_dir))
+    needs_namespaces = containers is not False and isolation.pod_isolation(Layout(state_dir)).needs_privileges
     obstacles = find_obstacles(Layout(state_dir)) if needs_namespaces else []
     explanation = report.obstacles(obstacles) if obstacles else "you passed --no-containers."
     if obstacles and containers:

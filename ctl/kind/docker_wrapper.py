@@ -109,7 +109,7 @@ def _network_flags(arguments: Sequence[str]) -> list[str]:
             node_audit.refuse(*found, _not_a_container(*found))
     flags = []
     for cluster in named_clusters.find_all() if NETWORK in networks else ():
-        if cluster.layout.rootless.exists() or cluster.settings.uses_ptrace:
+        if cluster.lacking:
             _report_unreachable(cluster, " ".join(arguments))
         elif engine_of(cluster) is None:
             flags += [f"--add-host={node.name}:{node.ip}" for node in nodes(cluster.settings)]
@@ -118,7 +118,7 @@ def _network_flags(arguments: Sequence[str]) -> list[str]:
 
 def _report_unreachable(cluster: LocalCluster, command_line: str) -> None:
     """Tell the user that a new container cannot reach the nodes of a cluster without root or namespaces."""
-    lacking = "namespaces" if cluster.settings.uses_ptrace else "root"
+    lacking = cluster.lacking
     text = f"without {lacking}, a container cannot reach the nodes of the cluster {cluster.settings.cluster_name}"
     # Warn only if the command mentions a node. Most containers here are registries, which need not reach a node.
     named = [node for node in nodes(cluster.settings) if node.name in command_line or node.ip in command_line]

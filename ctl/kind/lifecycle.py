@@ -25,13 +25,14 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_offset import free_offset, free_port
 from knarr.ctl.local.host.ports import PORT_OFFSETS
-from knarr.ctl.local.host.rootless.isolation import Need, is_active
+from knarr.ctl.local.host.rootless.isolation import Need
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.host.stored_commands import update_scripts
 from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import AddressTaken
+from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.kind_network import engine_of
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim_cluster, exclusive
@@ -127,7 +128,7 @@ def _create_mount_sources(plan: Plan) -> None:
 
 def _describe_network(cluster: LocalCluster, output: Output) -> None:
     """Tell the user about any limits on connectivity between the nodes, the host and containers."""
-    if lacking := "namespaces" if is_active() else "root" if rootless_user() else "":
+    if lacking := current_isolation().lacking(bool(rootless_user())):
         output.info(
             f" • Without {lacking}, the host, containers and other clusters cannot reach the addresses of nodes and "
             "load balancers, and pods cannot reach containers. Mapped ports work"

@@ -82,7 +82,7 @@ def _inspect_node(cluster: LocalCluster, node: Node, template: str) -> dict[str,
     prints_all = template in ("", "json")
     if prints_all or re.search(r"Pid|\.(State)?\s*[}|)]", template):
         document["State"]["Pid"] = pid_of(cluster, node)
-    lacking = "namespaces" if cluster.settings.uses_ptrace else "root" if cluster.layout.rootless.exists() else ""
+    lacking = cluster.lacking
     if lacking and (prints_all or "IPAddress" in template):
         limit = f"without {lacking}, only the cluster's own pods reach it"
         report(cluster, node, [f"the script has read the address of {node.name}, but {limit}"])

@@ -29,7 +29,7 @@ def pid_of(cluster: LocalCluster, node: Node) -> int:
     if process := processes.read_pid_file(pid_file):
         return process.pid
     runtime = processes.read_pid_file(cluster.layout.pid_file(node.runtime))
-    if runtime is None or cluster.settings.uses_ptrace:
+    if runtime is None or not cluster.settings.isolation.has_bridges:
         return 0
     reader, writer = os.pipe()
     child = os.fork()  # this process stays outside, because it may have to inspect the nodes of other clusters

@@ -27,7 +27,7 @@ from knarr.ctl.local.host.port_offset import free_offset, release_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import NODE_PORT_CHOICES
+from knarr.ctl.local.state.setting_fields import NODE_PORT_CHOICES
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.local.upstream.download import resolve_programs
 from knarr.installation import installed, portable

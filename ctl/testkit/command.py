@@ -16,9 +16,9 @@ from knarr.ctl.envtest.assets import variables_of, write_assets
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
-from knarr.ctl.local.host.rootless import isolation
+from knarr.ctl.local.state.isolation import last_isolation
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.settings import flag
+from knarr.ctl.local.state.setting_fields import flag
 from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.docker_run import DockerRun
 from knarr.ctl.testkit.environment import PROPERTIES, apply_variables, hide_other_daemon, selects_other_daemon
@@ -111,8 +111,8 @@ def test_cluster(
             stack.enter_context(cluster)
         for warning in caught:
             cli.echo(f"warning: {warning.message}", err=True)
-        if isolation.was_ptrace(Layout(cluster.state_dir)):
-            cli.echo(f"note: {isolation.announcement()}", err=True)
+        if announcement := last_isolation(Layout(cluster.state_dir)).announcement():
+            cli.echo(f"note: {announcement}", err=True)
         if command:
             api = RestClient(Layout(cluster.state_dir))
             apply_variables(os.environ, cluster.env)

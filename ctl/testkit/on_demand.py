@@ -23,6 +23,7 @@ lazy from knarr.ctl.local.host.rootless import isolation
 lazy from knarr.ctl.local.host.rootless.namespaces import inside
 lazy from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
 lazy from knarr.ctl.local.state.directory import create_state_dir
+lazy from knarr.ctl.local.state.isolation import last_isolation
 lazy from knarr.ctl.local.state.own_disk import check_own_disk
 lazy from knarr.ctl.testkit.images import add_user_images
 
@@ -95,8 +96,8 @@ def start_runtime(layout: Layout, images: Path) -> None:
     (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
     with inside(layout, ACTION, need=isolation.Need.CONTAINERS):
         ensure_runtime(layout)
-    if isolation.was_ptrace(layout):  # print the note to standard output, because the keeper does not show stderr
-        print(isolation.announcement())
+    if announcement := last_isolation(layout).announcement():
+        print(announcement)  # to standard output, because the keeper does not show stderr
 
 
 def _relay(client: socket.socket, path: str) -> None:

@@ -13,7 +13,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.installation.packages import python_command
 from knarr.processes.child import start_daemon
-lazy from knarr.ctl.local.host.rootless.isolation import environment
+lazy from knarr.ctl.local.state.isolation import helper_environment
 
 TIMEOUT_S = 60.0
 
@@ -41,7 +41,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         raise NotWritable(layout.state_dir, err) from err
     with log:
         argv = python_command(arguments(endpoint, layout.state_dir))
-        child = start_daemon(argv, log, env=environment(layout) if endpoint == layout.runtime_endpoint else None)
+        child = start_daemon(argv, log, env=helper_environment(layout) if endpoint == layout.runtime_endpoint else None)
     deadline = time.monotonic() + TIMEOUT_S
     while not _responds(path):
         if child.poll() is not None or time.monotonic() > deadline:

@@ -15,6 +15,7 @@ from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target,
 from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local, proxy_request_dir
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.state.isolation import last_isolation
 lazy from knarr.control.client import errors
 lazy from knarr.ctl.client.engine.api import connect, path_of
 lazy from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
@@ -118,7 +119,7 @@ def forwarder_report_dir(state_dir: Path) -> Path | None:
     """Return the directory where a rootless cluster lists its forwarded ports, or None if no forwarding is needed."""
     layout = Layout(state_dir)
     is_rootless = os.geteuid() != 0 and os.access(layout.rootless, os.F_OK)
-    return layout.logs if is_rootless or os.access(layout.ptrace, os.F_OK) else None
+    return layout.logs if is_rootless or last_isolation(layout).opens_ports_on_host else None
 
 
 async def find_type(context: Context, name: str) -> str:

@@ -13,6 +13,7 @@ lazy from concurrent.futures import ThreadPoolExecutor
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
 from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
 from knarr.ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
+from knarr.ctl.local.state.isolation import last_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.addresses import source_address
 from knarr.linux.host_access import is_localhost_exported
@@ -188,7 +189,8 @@ class Shell:
 
     def _places(self, target: Target, inside: Socket) -> list[Socket]:
         # With ptrace, the Docker engine opens its ports on the host itself, so the report lists only the cluster's.
-        is_direct = target.is_published and self._report_dir and Layout(self._report_dir.parent).ptrace.exists()
+        report_dir = self._report_dir if target.is_published else None
+        is_direct = report_dir and last_isolation(Layout(report_dir.parent)).opens_ports_on_host
         places = [_from_this_host(inside)] if is_direct else self._translate(inside)
         self._check_owner(inside, inside.port == target.node_port)
         self._check_cluster(target, inside)

@@ -22,7 +22,8 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.options import BACKUPS
 from knarr.ctl.local.state.resolution import check
-from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.ctl.local.state.setting_fields import settings_for
+from knarr.ctl.local.state.settings import Settings
 from knarr.trees.entry import Entry
 from knarr.trees.keep import Keep
 from knarr.trees.pack import pack as pack_entries

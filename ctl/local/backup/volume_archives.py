@@ -15,9 +15,9 @@ from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
-from knarr.ctl.local.host.rootless import isolation
+from knarr.ctl.local.state.isolation import current_isolation, helper_environment, last_isolation
 from knarr.ctl.local.state.layout import Layout
-from knarr.linux import owner_records, ptrace_mode
+from knarr.linux import owner_records
 from knarr.storage.files import make_directory
 from knarr.trees.entry import BadArchive, Owner
 from knarr.trees.keep import Keep, is_portable_xattr
@@ -40,11 +40,11 @@ _KEEP = Keep(
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
     """Pack or unpack volumes, and return any warnings. ``files`` maps directories to archives. Raises CtlError."""
-    if (os.geteuid() == 0 and not isolation.was_ptrace(layout)) or not files:
+    if (os.geteuid() == 0 and last_isolation(layout).needs_privileges) or not files:
         return _transfer(verb, files)
     pairs = json.dumps({str(directory): str(file) for directory, file in files.items()})
     argv = [sys.executable, "-P", "-m", __name__, verb, str(layout.state_dir)]
-    env = isolation.environment(layout)
+    env = helper_environment(layout)
     result = subprocess.run(argv, input=pairs, env=env, capture_output=True, text=True, check=False)
     if result.returncode:
         raise CtlError(result.stderr.strip())
@@ -104,8 +104,7 @@ def _unpack(directory: Path, file: Path) -> list[Owner]:
 if __name__ == "__main__":
     from knarr.ctl.local.host.rootless.namespaces import inside
 
-    if ptrace_mode.is_requested():
-        ptrace_mode.enter()
+    current_isolation().prepare_for_volumes()
     try:
         requested = {Path(directory): Path(file) for directory, file in json.load(sys.stdin).items()}
         with inside(Layout(Path(sys.argv[2])), "copying volumes"):

@@ -63,13 +63,13 @@ def _if_restricted(check: Check) -> Check:
     return check._replace(run=lambda facts: check.run(facts) if facts.may_be_restricted else ())
 
 
-def _unless_ptrace(check: Check) -> Check:
+def _only_for_namespaces(check: Check) -> Check:
     """Wrap ``check`` so that its problems are only notes if the pods run with ptrace."""
 
     def run(facts: Facts) -> Iterator[Finding]:
         for finding in check.run(facts):
-            is_problem = finding.level >= Level.WARNING and not (finding.is_skipped or finding.concerns_ptrace)
-            if is_problem and facts.runs_pods_with_ptrace:
+            is_problem = finding.level >= Level.WARNING and not (finding.is_skipped or finding.is_general)
+            if is_problem and not facts.pod_isolation.needs_privileges:
                 yield Finding(Level.NOTE, f"this matters only for namespaces: {finding.text}", finding.remedy)
             else:
                 yield finding
@@ -160,5 +160,5 @@ OF_NAMESPACES = (
 )
 """The checks of what namespaces need. ``ctl up`` skips them for a node that isolates its pods with ptrace."""
 
-REPORTED = tuple(_unless_ptrace(check) if check.name in OF_NAMESPACES else check for check in CHECKS)
+REPORTED = tuple(_only_for_namespaces(check) if check.name in OF_NAMESPACES else check for check in CHECKS)
 """The checks as ``ctl doctor`` runs them."""

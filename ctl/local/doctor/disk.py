@@ -47,7 +47,7 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
     """Check that the state directory's file system can hold the writable layers of overlayfs."""
     disk = facts.disk
     if "ro" in disk.options:
-        yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())._replace(concerns_ptrace=True)
+        yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())._replace(is_general=True)
     elif is_shared_type(disk.filesystem) and CONTAINER not in facts.places:
         message = f"{disk.path} is in a shared directory ({disk.filesystem}), which overlayfs cannot write to"
         yield error(

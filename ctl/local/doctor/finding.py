@@ -41,7 +41,7 @@ class Finding(NamedTuple):
     """Whether the check could not be carried out."""
     is_certain: bool = True
     """False if the check had to guess. Such an error does not keep ``ctl up`` from trying."""
-    concerns_ptrace: bool = False
+    is_general: bool = False
     """Whether the problem remains with ptrace, although the check is otherwise about what namespaces need."""
     is_prominent: bool = False
     """Whether a terminal shows the finding without ``--verbose``, although it needs no action."""

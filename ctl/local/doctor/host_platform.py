@@ -7,7 +7,8 @@ from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, GVISOR
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 from knarr.ctl.local.doctor.kernel import GVISOR_REMEDY
 from knarr.ctl.local.host.rootless import id_mapping, restrictions
-from knarr.ctl.local.host.rootless.isolation import NOT_A_SANDBOX, PTRACE, SETTING
+from knarr.ctl.local.host.rootless.isolation import PTRACE, SETTING
+from knarr.ctl.local.state.isolation import NOT_A_SANDBOX
 from knarr.linux.host_profiles import SOURCES, unload_command
 
 CONTAINER_REMEDY = (
@@ -132,7 +133,7 @@ def selinux(facts: Facts) -> Iterator[Finding]:
 
 def ids(facts: Facts) -> Iterator[Finding]:
     """Check that containers can run as users other than root."""
-    if facts.user and not facts.has_subordinate_ids and not facts.runs_pods_with_ptrace:
+    if facts.user and not facts.has_subordinate_ids and facts.pod_isolation.needs_privileges:
         text = "you have no subordinate user IDs: a container's users are emulated, which slows down file access"
         yield note(text, id_mapping.remedy())
     else:

@@ -30,13 +30,13 @@ def version(facts: Facts) -> Iterator[Finding]:
     number = tuple(map(int, re.findall(r"\d+", facts.release)[:2]))
     if facts.release.endswith("-Microsoft"):
         yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")._replace(
-            concerns_ptrace=True
+            is_general=True
         )
     elif number < OLDEST:
         yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade_remedy(facts))
     elif facts.machine not in ARCHITECTURES:
         remedy = f"use a 64-bit system on {' or '.join(ARCHITECTURES)}"
-        yield error(f"this host is {facts.machine}", remedy)._replace(concerns_ptrace=True)
+        yield error(f"this host is {facts.machine}", remedy)._replace(is_general=True)
     else:
         yield ok(f"Linux {facts.release} on {facts.machine}")
 

@@ -9,7 +9,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import ETCD, ETCD_CA, Layout
 from knarr.ctl.local.state.pki import create_self_signed, write_private
-from knarr.ctl.local.state.settings import Settings, flag
+from knarr.ctl.local.state.setting_fields import flag
+from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.storage.user_files import read_file
 

@@ -17,10 +17,10 @@ from knarr.containers.shared_memory import SharedMemory
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux import links
 from knarr.ctl.local.host.ports import network_owner
-from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.state.addresses import KernelRoute, kernel_routes
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import POD_LOGS, runtime
+from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings import Settings
@@ -114,10 +114,11 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
     for node in nodes(cluster.settings):
         yield from (f"directory {path}" for path in emulated_mounts_in(node.files(cluster.layout).kubelet / "pods"))
-    if isolation.is_active():  # a node that uses ptrace creates no cgroups, routes or bridges
-        return
     all_nodes = nodes(cluster.settings)
-    yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
+    if current_isolation().has_cgroups:
+        yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
+    if not current_isolation().has_bridges:
+        return
     if network_owner(runtime(cluster, all_nodes[0])):
         return  # another cluster got this network while this one was down
     for route in _service_routes(cluster.settings):

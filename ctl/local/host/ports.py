@@ -11,15 +11,14 @@ from pathlib import Path
 
 from knarr.containers.port_users import find_user
 from knarr.ctl.lib.sudo import as_typed
-from knarr.ctl.local.host.processes import command_line, parent_of, variable
-from knarr.ctl.local.host.rootless import isolation
+from knarr.ctl.local.host.processes import command_line, parent_of
 from knarr.ctl.local.state.components import Component
 from knarr.ctl.local.state.errors import AddressTaken, NetworkTaken
+from knarr.ctl.local.state.isolation import current_isolation, isolation_of_process
 from knarr.ctl.local.state.reservations import offsets
 from knarr.ctl.local.state.settings import PORTS
 from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, process_of, servers
-from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 lazy from knarr.cri_runtime.network.hostports import list_host_ports
 lazy from knarr.linux import redirects
 lazy from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -67,7 +66,7 @@ def network_owner(component: Component) -> str:
     If a runtime is currently tearing down the bridge, wait for it to finish.
     """
     own_flags = _flags(component.argv)
-    if "--bridge" not in own_flags or isolation.is_active():  # a node without namespaces has no bridge
+    if "--bridge" not in own_flags or not current_isolation().has_bridges:
         return ""
     for pid in procfs.pids():
         other_flags = _flags(command_line(pid))
@@ -75,7 +74,7 @@ def network_owner(component: Component) -> str:
             other_flags.get("--bridge") == own_flags["--bridge"]
             and (other_flags.get("--root") != own_flags["--root"] or "--teardown" in other_flags)
             and _shares_network_namespace(pid)
-            and not variable(pid, PTRACE_VARIABLE)
+            and isolation_of_process(pid).has_bridges
         ):
             if "--teardown" not in other_flags:
                 return other_flags.get("--root", "")

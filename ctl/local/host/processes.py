@@ -12,12 +12,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
 from knarr.processes.child import Child, start_daemon
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
-lazy from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 lazy from knarr.processes.subprocesses import wait_for_exit
 
 if TYPE_CHECKING:
@@ -115,8 +115,8 @@ def environment() -> dict[str, str]:
 
     Proxy settings and PYTHONPATH are kept.
     """
-    kept = {key: value for key, value in os.environ.items() if key == PTRACE_VARIABLE or not key.startswith("KNARR_")}
-    return kept | ENVIRONMENT
+    kept = {key: value for key, value in os.environ.items() if not key.startswith("KNARR_")}
+    return kept | current_isolation().variables() | ENVIRONMENT
 
 
 class Running(Protocol):

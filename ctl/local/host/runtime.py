@@ -4,7 +4,6 @@ import asyncio
 import os
 import subprocess
 import sys
-from contextlib import nullcontext
 
 from knarr.concurrency.tasks import expected_errors
 from knarr.ctl.lib.errors import Failure
@@ -19,6 +18,7 @@ from knarr.ctl.local.state import components
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component
 from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.isolation import current_isolation, last_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
@@ -30,12 +30,12 @@ ACTION = "using the node runtime"
 
 def ensure_runtime(layout: Layout) -> str:
     """Start the node runtime unless it is healthy, and return its CRI endpoint. Raises LocalClusterError."""
-    needs_child = os.geteuid() != 0 and not isolation.is_active()
+    needs_child = os.geteuid() != 0 and current_isolation().needs_privileges
     if needs_child and not os.access(layout.settings, os.F_OK):
         # Choosing the settings here would reserve the first network, so that a child with ptrace got the second.
         check_paths(LocalCluster(layout, Settings("node", "127.0.0.1")))
         return _start_in_namespaces(layout)
-    with isolation.acting_with_ptrace() if isolation.was_ptrace(layout) else nullcontext():
+    with last_isolation(layout).acting():
         cluster = LocalCluster(layout, resolve_settings(layout))
     runtime = _runtime(cluster)
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):

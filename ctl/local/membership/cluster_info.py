@@ -13,7 +13,8 @@ from typing import Any
 from knarr.control.api.cluster.apiservers import KEY, NAME, NAMESPACE
 from knarr.control.api.security.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
 from knarr.ctl.local.state.options import NODES
-from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.ctl.local.state.setting_fields import settings_for
+from knarr.ctl.local.state.settings import Settings
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 

@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from knarr.control.api.security import jointokens
 from knarr.ctl.local.state.layout import ETCD, ETCD_CA, FRONT_PROXY_CA, STORE_CA, Layout
 from knarr.ctl.local.state.options import PLANES
-from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.ctl.local.state.setting_fields import settings_for
+from knarr.ctl.local.state.settings import Settings
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
 

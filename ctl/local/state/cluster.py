@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.network.loopback.addresses import TABLE
 
 
 @dataclass(frozen=True)
@@ -18,7 +17,12 @@ class LocalCluster:
     @property
     def address_table(self) -> str:
         """The directory through which the components find pods and Services, or "" if the pods have namespaces."""
-        return str(self.layout.runtime_state / TABLE) if self.settings.uses_ptrace else ""
+        return self.settings.isolation.address_table(self.layout)
+
+    @property
+    def lacking(self) -> str:
+        """What the cluster would need so that the host reaches its nodes: "root", "namespaces" or nothing."""
+        return self.settings.isolation.lacking(self.layout.rootless.exists())
 
     @classmethod
     def load(cls, layout: Layout) -> LocalCluster:

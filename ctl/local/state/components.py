@@ -204,7 +204,7 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
             listens += rest
         else:  # that address comes with the runtime's bridge
             listens += rest[:1]
-            needs += [] if settings.uses_ptrace else ["cri_runtime"]
+            needs += ["cri_runtime"] if settings.isolation.has_bridges else []
     if settings.tokens:
         argv.append(f"--service-account-signing-key-file={layout.signing_key}")
     if settings.encrypt is not None:
@@ -403,7 +403,7 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append(f"--borrow-port={settings.borrowed_port}={settings.port('registry')}")
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
-    elif not (settings.port_offset or settings.node_networks or settings.uses_ptrace):
+    elif settings.isolation.has_bridges and not (settings.port_offset or settings.node_networks):
         # The ports belong to the host: additional clusters leave them alone.
         argv.append("--ingress-host-ports")
         if not rootless_user() and is_localhost_exported():  # without root, the port forwarder does that
@@ -416,7 +416,7 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append(f"--pods-masqueraded-beyond={','.join(settings.ranges)}")
     argv += _encryption(cluster)
     listens = [address, *(f"{port.address}:{port.host_port}" for _, port in published if port.protocol == "TCP")]
-    needs = ["apiserver", "cri_runtime"] if settings.uses_ptrace else ["apiserver"]
+    needs = ["apiserver", "cri_runtime"] if cluster.address_table else ["apiserver"]
     return Component("proxy", argv, address, Probe.GRPC, listens, needs=needs)
 
 

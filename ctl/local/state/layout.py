@@ -115,11 +115,6 @@ class Layout:
         return self.state_dir / "rootless.json"
 
     @property
-    def ptrace(self) -> Path:
-        """A marker file that exists if the node had no namespaces when it last started."""
-        return self.state_dir / ".scratch-ptrace"
-
-    @property
     def registries(self) -> Path:
         """The runtime's registry configuration file, which sets mirrors and certificates."""
         return self.state_dir / "registries.toml"

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.containers.node_files import NodeFiles
+from knarr.ctl.local.state.isolation import Isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.ranges import address_in
 from knarr.ctl.local.state.settings import Settings
-from knarr.network.loopback.cluster import gateway_on_host
 lazy from knarr.control.api.cluster.nodes import CONTROL_PLANE
 
 NODE_ADDRESS = 254
@@ -35,7 +35,7 @@ class Node:
     has_own_network: bool = False
     directory: str = ""
     """The node's subdirectory in ``nodes/``. It is empty for the first node, which uses the state directory itself."""
-    uses_ptrace: bool = False
+    isolation: Isolation = Isolation()  # noqa: RUF009 - it has no state
 
     @property
     def number(self) -> int:
@@ -65,8 +65,7 @@ class Node:
         """
         if not self.has_own_network:
             return self.ip
-        gateway = address_in(self.pod_cidr, 1)
-        return gateway_on_host(gateway) if self.uses_ptrace else gateway
+        return self.isolation.address_on_host(address_in(self.pod_cidr, 1))
 
     def files(self, layout: Layout) -> Layout:
         """The paths of this node's files in the cluster of ``layout``."""
@@ -79,12 +78,10 @@ def nodes(settings: Settings) -> list[Node]:
     # These nodes get their range from the API server. However, on a host without a network, the API server listens on
     # the bridge of that range, so the node cannot wait for it.
     is_assigned = (settings.restored or not settings.is_founding_host) and settings.ip_for_pods == settings.node_ip
-    if is_assigned and not (settings.node_networks or settings.uses_ptrace):
+    if is_assigned and settings.isolation.has_bridges and not settings.node_networks:
         cidr = ""
     address = address_in(cidr, NODE_ADDRESS) if settings.node_networks else settings.node_ip
-    first = Node(
-        settings.node_name, address, "", settings.bridge, cidr, settings.node_networks, "", settings.uses_ptrace
-    )
+    first = Node(settings.node_name, address, "", settings.bridge, cidr, settings.node_networks, "", settings.isolation)
     return [first, *(_additional_node(settings, number) for number in range(2, settings.nodes + 1))]
 
 
@@ -101,7 +98,7 @@ def _additional_node(settings: Settings, number: int) -> Node:
         pod_cidr=pod_cidr,
         has_own_network=True,
         directory=str(number) if chosen_name else default_name,  # a long name may not fit into the path of a socket
-        uses_ptrace=settings.uses_ptrace,
+        isolation=settings.isolation,
     )
 
 

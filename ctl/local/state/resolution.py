@@ -14,6 +14,7 @@ from typing import Any
 from knarr.ctl.local.state import topology
 from knarr.ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
 from knarr.ctl.local.state.errors import LocalClusterError, NeedsNamespaces
+from knarr.ctl.local.state.isolation import ISOLATION_VARIABLE, WITH_PTRACE, WITHOUT_PTRACE, current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.node_specs import check_node_name, spec_of
@@ -21,11 +22,9 @@ from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
 from knarr.ctl.local.state.settings import GPU_SHARES_MAX, GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.linux import ptrace_mode, resolver
+from knarr.linux import resolver
 from knarr.linux.port_holder import servers
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
-
-ISOLATION_VARIABLE = "KNARR_ISOLATION"
 
 
 def resolve_settings(layout: Layout, **requested: Any) -> Settings:
@@ -75,7 +74,7 @@ def _keeps_its_node(layout: Layout, settings: Settings) -> bool:
 
     A killed cluster leaves its runtime directory behind, so that directory must not keep the old isolation alive.
     """
-    if ptrace_mode.is_requested():
+    if current_isolation() is WITH_PTRACE:
         return not settings.has_node and layout.pid_file("apiserver").exists()
     if settings.uses_ptrace:
         with suppress(OSError), socket.socket(socket.AF_UNIX) as runtime:
@@ -87,7 +86,7 @@ def _keeps_its_node(layout: Layout, settings: Settings) -> bool:
 
 def _with_isolation(layout: Layout, settings: Settings) -> Settings:
     """Return the settings of a stopped cluster, adapted to the isolation that the command has chosen."""
-    if not ptrace_mode.is_requested():
+    if current_isolation() is WITHOUT_PTRACE:
         has_node = may_isolate() if os.geteuid() == 0 else settings.has_node  # root in a container cannot run pods
         return replace(settings, has_node=has_node, uses_ptrace=False)
     if needs_namespaces(layout) and os.environ.get(ISOLATION_VARIABLE) != "ptrace":

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
+from knarr.ctl.local.state.isolation import ptrace_marker
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.host_access import is_localhost_exported
 from knarr.storage.files import replace_file
@@ -53,7 +54,7 @@ def _has_single_id_images(layout: Layout) -> bool:
 
 
 def _uses_ptrace(layout: Layout) -> bool:
-    return layout.ptrace.exists()
+    return ptrace_marker(layout).exists()
 
 
 def _uses_ptrace_as_root(layout: Layout) -> bool:

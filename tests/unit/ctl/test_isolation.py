@@ -16,6 +16,7 @@ from knarr.ctl.local.host.rootless import isolation, namespaces, sandbox
 from knarr.ctl.local.host.rootless.isolation import SETTING, Need, uses_ptrace
 from knarr.ctl.local.state import resolution
 from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.isolation import WITH_PTRACE, WITHOUT_PTRACE, ptrace_marker
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
@@ -61,7 +62,7 @@ def host(monkeypatch):
 
 def start_with_ptrace(layout):
     layout.run.mkdir(exist_ok=True)
-    with isolation.acting_with_ptrace():
+    with WITH_PTRACE.acting():
         isolation.record(layout)
 
 
@@ -139,7 +140,7 @@ def has_been_up(layout, **settings):
 
 def settings_of_up(layout):
     """Return the settings with which ``ctl up`` would start the cluster."""
-    with isolation.acting_with_ptrace() if uses_ptrace(layout, Need.PODS) else nullcontext():
+    with WITH_PTRACE.acting() if uses_ptrace(layout, Need.PODS) else nullcontext():
         return resolution.resolve_settings(layout)
 
 
@@ -160,7 +161,7 @@ def root(host, monkeypatch):
 def test_root_without_capabilities_gets_a_node_unless_ptrace_is_forbidden_too(root, layout, refusal, has_node):
     root.ptrace_refusal = refusal
     settings = settings_of_up(layout)
-    assert settings.has_node is settings.uses_ptrace is isolation.runs_pods_with_ptrace(layout) is has_node
+    assert settings.has_node is settings.uses_ptrace is (isolation.pod_isolation(layout) is WITH_PTRACE) is has_node
 
 
 def test_a_start_without_a_node_does_not_make_a_cluster_forget_its_namespaces(root, layout):
@@ -178,7 +179,7 @@ def test_a_cluster_that_had_no_node_gets_one_with_ptrace(host, layout):
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_cluster_gets_namespaces_once_the_host_allows_them(root, layout, is_killed):
     has_been_up(layout, uses_ptrace=True)
-    layout.ptrace.write_text("another boot")
+    ptrace_marker(layout).write_text("another boot")
     if is_killed:
         kill(layout)
     assert settings_of_up(layout).uses_ptrace
@@ -193,9 +194,9 @@ def test_a_cluster_that_had_namespaces_switches_to_ptrace_only_if_asked(root, la
         kill(layout)
     with pytest.raises(LocalClusterError, match=f"'ctl doctor'.*'{SETTING}=ptrace ctl up'"):
         settings_of_up(layout)
-    assert not isolation.runs_pods_with_ptrace(layout)
+    assert isolation.pod_isolation(layout) is WITHOUT_PTRACE
     assert uses_ptrace(layout, Need.CONTAINERS)
-    with isolation.acting_with_ptrace():  # running containers must not change what the pods get
+    with WITH_PTRACE.acting():  # running containers must not change what the pods get
         assert (settings := resolution.resolve_settings(layout)).has_node and not settings.uses_ptrace
     monkeypatch.setenv(SETTING, "ptrace")
     assert settings_of_up(layout).uses_ptrace
@@ -231,7 +232,7 @@ def test_a_new_cluster_avoids_the_services_of_an_outer_cluster(host, layout, mon
 
 
 def test_components_inherit_the_isolation_but_the_users_programs_do_not(host):
-    with isolation.acting_with_ptrace():
+    with WITH_PTRACE.acting():
         assert PTRACE_VARIABLE in processes.environment()
     assert PTRACE_VARIABLE not in os.environ
 

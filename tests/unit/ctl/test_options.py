@@ -8,7 +8,8 @@ import pytest
 from knarr.ctl.admin.up import up
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
 from knarr.ctl.local.state.options import BACKUPS, PLANES
-from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.ctl.local.state.setting_fields import settings_for
+from knarr.ctl.local.state.settings import Settings
 
 HOST = Settings("b", "192.0.2.2")
 

@@ -16,6 +16,7 @@ from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.kernel import Kernel
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation, restrictions, sandbox
+from knarr.ctl.local.state.isolation import Isolation, last_isolation
 from knarr.linux import compat, host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
@@ -74,9 +75,9 @@ class Platform(Kernel):
         return isolation.uses_ptrace(self.layout, isolation.Need.CONTAINERS)
 
     @cached_property
-    def runs_pods_with_ptrace(self) -> bool:
-        """Whether the cluster's pods work without namespaces."""
-        return isolation.runs_pods_with_ptrace(self.layout)
+    def pod_isolation(self) -> Isolation:
+        """The isolation that the cluster's pods have, or would get."""
+        return isolation.pod_isolation(self.layout)
 
     @cached_property
     def ptrace_refusal(self) -> str:
@@ -158,7 +159,7 @@ class Platform(Kernel):
     @cached_property
     def proxied_ports(self) -> list[dict[str, str]]:
         """The ports that the proxy of a running node has opened on the host, because the node uses ptrace."""
-        is_running = isolation.was_ptrace(self.layout) and self.layout.pid_file("proxy").exists()
+        is_running = last_isolation(self.layout).opens_ports_on_host and self.layout.pid_file("proxy").exists()
         return outside.forwarded_ports(self.layout.logs) if is_running else []
 
     @cached_property

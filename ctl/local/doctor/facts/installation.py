@@ -16,6 +16,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.sudo import as_typed, caller, with_sudo
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.isolation import last_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import Settings
@@ -37,7 +38,7 @@ class Program:
         if os.geteuid() == 0:  # this may be a machine of a rootless lab, which has no record of the lab's namespaces
             return rootless_user()
         is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
-        is_roots = is_roots and not os.access(self.layout.ptrace, os.W_OK)
+        is_roots = is_roots and not last_isolation(self.layout).belongs_to_caller(self.layout)
         return 0 if is_roots else rootless_user()
 
     @cached_property
@@ -61,8 +62,8 @@ class Program:
         is_isolated = (
             self.user and self.layout.settings.exists() and self.layout.run.exists()
         )  # it has its own addresses
-        had_ptrace = self.layout.settings.exists() and self.layout.ptrace.exists()
-        return read_settings(self.layout) if is_isolated or had_ptrace else resolve_settings(self.layout)
+        has_no_bridges = self.layout.settings.exists() and not last_isolation(self.layout).has_bridges
+        return read_settings(self.layout) if is_isolated or has_no_bridges else resolve_settings(self.layout)
 
     @property
     def cluster(self) -> LocalCluster:

@@ -1,12 +1,11 @@
 """Chooses whether a node isolates its containers with namespaces or with ptrace(2).
 
-The choice is made each time a stopped node starts. If ptrace is chosen, the marker file ``Layout.ptrace`` is created so
-that later commands make the same choice, and ``PTRACE_VARIABLE`` is set in the environment of the node's processes.
+The choice is made each time a stopped node starts. If ptrace is chosen, a marker file is created so that later
+commands make the same choice. ``state/isolation.py`` describes what follows from the choice.
 """
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
@@ -15,19 +14,27 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes
 from knarr.ctl.local.host.rootless import sandbox
 from knarr.ctl.local.state.errors import LocalClusterError, NeedsNamespaces
+from knarr.ctl.local.state.isolation import (
+    ISOLATION_VARIABLE,
+    NOT_A_SANDBOX,
+    WITH_PTRACE,
+    WITHOUT_PTRACE,
+    Isolation,
+    last_isolation,
+    ptrace_marker,
+)
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
-from knarr.ctl.local.state.resolution import ISOLATION_VARIABLE, needs_namespaces
+from knarr.ctl.local.state.resolution import needs_namespaces
 from knarr.linux import compat
 from knarr.linux.privileges import may_isolate
-from knarr.linux.ptrace_mode import PTRACE_VARIABLE, is_requested
+from knarr.linux.ptrace_mode import is_requested
 from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 from knarr.storage.files import replace_file
 lazy from knarr.cri_runtime.ptrace_isolation import fence
 
 SETTING = ISOLATION_VARIABLE
 NAMESPACES, PTRACE = "namespaces", "ptrace"
-NOT_A_SANDBOX = "does not contain hostile images"
 
 
 class Need(Enum):
@@ -49,20 +56,15 @@ def requested() -> str:
     return value
 
 
-def is_active() -> bool:
-    """Return whether ptrace isolation is active, according to ``PTRACE_VARIABLE`` in this process's environment."""
-    return is_requested()
-
-
 def uses_ptrace(layout: Layout, need: Need) -> bool:
     """Return whether the node uses ptrace instead of namespaces, or will when it starts. Raises LocalClusterError."""
     if os.geteuid() == 0 and rootless_user():  # this process is already in a rootless cluster's namespaces
         return False
     if need is Need.NOTHING:
-        return is_active() or was_ptrace(layout)
+        return is_requested() or last_isolation(layout) is WITH_PTRACE
     forced = requested()
     is_running = _runs_with_ptrace(layout)
-    if is_running or is_active():
+    if is_running or is_requested():
         is_chosen = True
     elif any(processes.read_pid_file(file) for file in layout.run.glob("*.pid")):
         is_chosen = False
@@ -83,16 +85,17 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
     return is_running or bool(forced) or not sandbox.ptrace_refusal()
 
 
-def runs_pods_with_ptrace(layout: Layout) -> bool:
-    """Return whether ``ctl up`` runs the cluster's pods with ptrace, or would if it were called now."""
+def pod_isolation(layout: Layout) -> Isolation:
+    """Return the isolation with which ``ctl up`` runs the cluster's pods, or would if it were called now."""
     with suppress(LocalClusterError):  # the cluster is waiting for its namespaces
-        return uses_ptrace(layout, Need.PODS) and not sandbox.ptrace_refusal()
-    return False
+        if uses_ptrace(layout, Need.PODS) and not sandbox.ptrace_refusal():
+            return WITH_PTRACE
+    return WITHOUT_PTRACE
 
 
 def require_namespaces(layout: Layout, feature: str) -> None:
     """Raise LocalClusterError if the node uses ptrace, with which ``feature`` does not work."""
-    if is_active() or _runs_with_ptrace(layout):
+    if is_requested() or _runs_with_ptrace(layout):
         raise NeedsNamespaces(feature)
 
 
@@ -109,15 +112,10 @@ def _refuse_if_chosen(is_running: bool, forced: str) -> bool:
     return False
 
 
-def was_ptrace(layout: Layout) -> bool:
-    """Return whether the node used ptrace instead of namespaces when it last started."""
-    return os.access(layout.ptrace, os.F_OK)
-
-
 def _runs_with_ptrace(layout: Layout) -> bool:
     """Return whether the node was started with ptrace, and has not been stopped or rebooted since."""
     with suppress(OSError):
-        return layout.ptrace.read_text() == _host_run() and layout.run.exists()
+        return ptrace_marker(layout).read_text() == _host_run() and layout.run.exists()
     return False
 
 
@@ -155,43 +153,15 @@ def alternative() -> str:
     return f"With {SETTING}={PTRACE}, pods run without namespaces, but that isolation {NOT_A_SANDBOX}."
 
 
-@contextmanager
-def acting_with_ptrace() -> Iterator[None]:
-    """Tell the processes that are started inside this block that their node uses ptrace instead of namespaces."""
-    was_active = is_active()
-    os.environ[PTRACE_VARIABLE] = "1"
-    try:
-        yield
-    finally:
-        if not was_active:
-            del os.environ[PTRACE_VARIABLE]
-
-
-def environment(layout: Layout) -> dict[str, str]:
-    """Return the environment for a helper process that reads or writes the node's layers or volumes."""
-    return {**os.environ, **({PTRACE_VARIABLE: "1"} if was_ptrace(layout) else {})}
-
-
-def user_environment() -> dict[str, str]:
-    """Return the environment for a user's command, which may use other clusters and so must not inherit the choice."""
-    return {name: value for name, value in os.environ.items() if name != PTRACE_VARIABLE}
-
-
 def record(layout: Layout) -> None:
     """Create or remove the ptrace marker file of a node that is starting. Raises OSError.
 
     If the node did not use ptrace before but does now, print a note for the user.
     """
-    if not is_active():
-        layout.ptrace.unlink(missing_ok=True)
+    if not is_requested():
+        ptrace_marker(layout).unlink(missing_ok=True)
         return
-    if not was_ptrace(layout):
-        cli.echo(f"note: {announcement()}", err=True)
-    replace_file(layout.ptrace, _host_run(), 0o644)
+    if last_isolation(layout) is not WITH_PTRACE:
+        cli.echo(f"note: {WITH_PTRACE.announcement()}", err=True)
+    replace_file(ptrace_marker(layout), _host_run(), 0o644)
     layout.rootless.unlink(missing_ok=True)
-
-
-def announcement() -> str:
-    """Return the message that tells the user that containers are isolated with ptrace, and why."""
-    reason = f"{SETTING} is {PTRACE}" if os.environ.get(SETTING) == PTRACE else "they cannot have namespaces here"
-    return f"knarr isolates containers with ptrace, because {reason}. This isolation {NOT_A_SANDBOX}."

@@ -2,21 +2,17 @@
 
 from knarr.ctl.lib.console.details import shows_details
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation
+from knarr.ctl.local.host.rootless import cgroup, id_mapping
 from knarr.ctl.local.host.rootless.namespaces import read_record
+from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.host_access import SHIFT
-
-WITH_PTRACE = (
-    "Without namespaces, privileged pods are refused, CPU limits are not enforced, and this host reaches Services "
-    "through 'ctl url' or 'ctl enter'."
-)
 
 
 def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
     """Print the limitations of a cluster that lacks root or namespaces, and how to lift them."""
-    if isolation.is_active():
-        cli.echo(f"note: {WITH_PTRACE} 'ctl doctor' has the fix.", err=True)
+    if note := current_isolation().limitations:
+        cli.echo(f"note: {note} 'ctl doctor' has the fix.", err=True)
         return
     if not layout.rootless.exists():
         return

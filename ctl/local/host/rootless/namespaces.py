@@ -60,6 +60,7 @@ from knarr.ctl.local.host.rootless.teardown import destroy_namespaces, hold_moun
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.directory import make_private
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
+from knarr.ctl.local.state.isolation import WITH_PTRACE, last_isolation, ptrace_marker
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.lock import acquire, rootless_records
@@ -161,7 +162,7 @@ def inside(
                 f"files in {layout.state_dir} belong to subordinate IDs, which containers cannot use without "
                 "namespaces: choose another directory with --state-dir, or run 'ctl doctor' to get namespaces back"
             )
-        with isolation.acting_with_ptrace():
+        with WITH_PTRACE.acting():
             yield
         with suppress(OSError):  # the command may have removed the directory
             make_private(layout)
@@ -204,7 +205,7 @@ def inside(
                 if record is not before:
                     os.fsync(file)  # the record tells with which IDs the cluster's data was written
                 os.write(confirmation, b"+")
-            layout.ptrace.unlink(missing_ok=True)
+            ptrace_marker(layout).unlink(missing_ok=True)
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
             with suppress(OSError):  # the command may have removed the directory
@@ -220,10 +221,11 @@ def inside(
 
 def _check_owner(layout: Layout, command_name: str) -> None:
     """Raise LocalClusterError if the cluster belongs to another account."""
+    marker = ptrace_marker(layout)
     if os.geteuid():
         if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
             raise NotRoot(command_name)
-    elif not rootless_user() and (layout.rootless.exists() or (layout.ptrace.exists() and layout.ptrace.stat().st_uid)):
+    elif not rootless_user() and (layout.rootless.exists() or (marker.exists() and marker.stat().st_uid)):
         raise LocalClusterError(
             f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo"
         )
@@ -253,7 +255,7 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     if record.has_cgroup and not record.has_stop_unit:
         record = replace(record, has_stop_unit=stop_unit.start(layout, cgroup.scope_of(record.pid).name))
     try:
-        if is_fresh and (before.pid or isolation.was_ptrace(layout)):
+        if is_fresh and (before.pid or last_isolation(layout) is WITH_PTRACE):
             _adapt_to_ids(layout, before, record)
         layout.logs.mkdir(mode=0o700, exist_ok=True)
         make_private(layout)

@@ -39,6 +39,7 @@ from knarr.ctl.local.doctor.facts.parsing import mount_of, parse_config, parse_m
 from knarr.ctl.local.doctor.finding import Check, Finding, Level, Result, cannot_import, ok, run_checks
 from knarr.ctl.local.host.port_conflicts import Conflict, forwarding_conflict
 from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
+from knarr.ctl.local.state.isolation import WITH_PTRACE, WITHOUT_PTRACE
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.linux.firewall.plan import Obstacle
@@ -84,7 +85,7 @@ SHORT = Certificate("store", 0, 40 * 86400)
 def facts_with(**facts: Any) -> Any:
     user = {"ctl": "ctl", "user": 0, "places": [], "has_root_shell": True, "interpreter": "/v/python"}
     new_cluster = {"has_been_up": False, "http_api_command": "", "unreserved_networks": range(10)}
-    namespaces = {"runs_pods_with_ptrace": False, "proxied_ports": []}
+    namespaces = {"pod_isolation": WITHOUT_PTRACE, "proxied_ports": []}
     return SimpleNamespace(**user | new_cluster | namespaces | facts)
 
 
@@ -584,7 +585,7 @@ def test_the_kernel_is_asked_whether_a_file_system_has_extended_attributes() -> 
 )
 def test_what_only_namespaces_need_is_a_note_with_its_remedy_if_pods_use_ptrace(has_ptrace, disk, level) -> None:
     (check,) = (check for check in REPORTED if check.name == "disk-overlay")
-    (found,) = check.run(facts_with(runs_pods_with_ptrace=has_ptrace, **disk_with(**disk)))
+    (found,) = check.run(facts_with(pod_isolation=WITH_PTRACE if has_ptrace else WITHOUT_PTRACE, **disk_with(**disk)))
     assert found.level is level and "another disk" in found.remedy
 
 
