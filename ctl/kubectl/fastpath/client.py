@@ -30,6 +30,7 @@ GLOBAL_FLAGS = (
     "given_flags",
     "given_options",
     "has_local_cluster_flag",
+    "program",
 )
 """The Context attributes that may be set without disabling the fast path."""
 

@@ -11,7 +11,7 @@ from knarr.ctl import main
 from knarr.ctl.lib.console.hangup import survive_hangup
 
 @survive_hangup()
-def command(words):
+def command(words, context_of):
     signal.signal(signal.SIGINT, signal.default_int_handler)
     target = set()
     references = [weakref.ref(target, lambda _: None), weakref.ref(target, lambda _: {finalizer})]
@@ -23,7 +23,7 @@ def command(words):
         threading.Event().wait(0)
         print("cleaned up")
 
-main.run = command
+main.CTL.run = command
 main.main()
 """
 IN_A_CLASS = """
@@ -36,12 +36,12 @@ class Field:
         {action}
 
 @survive_hangup()
-def command(words):
+def command(words, context_of):
     signal.signal(signal.SIGINT, signal.default_int_handler)
     class Record:
         path = Field()
 
-main.run = command
+main.CTL.run = command
 main.main()
 """
 
