@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
 from os import fsencode
 from os.path import abspath
@@ -16,20 +16,21 @@ from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.discovery import KindDiscovery
-from knarr.ctl.dev.first_run.cluster import needs_start, start_cluster
 from knarr.ctl.dev.first_run.interview import Interview
 from knarr.ctl.dev.flags import Flags, check_flags
 from knarr.ctl.dev.plan.needs import API, find_needs
+from knarr.ctl.dev.plan.placement import PODS, choose_place
 from knarr.ctl.dev.plan.plan import Plan
-from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.choice import Selection, choose_files
 from knarr.ctl.dev.project.questions import UnansweredError
-from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.supplies import check_needs, report_apis
-from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.ctl.projects.cluster import needs_start, start_cluster
+from knarr.ctl.projects.origin import Origin, project_id
 from knarr.rpc.blocking_client import run_blocking
 lazy from knarr.ctl.dev.display.dry_run import print_plan
 lazy from knarr.ctl.dev.display.web_status import WebStatus
@@ -97,12 +98,7 @@ def dev(
         help="Show only the logs of this service; repeatable.",
     ),
     no_logs: bool = cli.option("--no-logs", help="Show no logs."),
-    run_on: str | None = cli.option(
-        "--run-on",
-        type=cli.choice("pods", "engine"),
-        help="Run a Compose project on pods, or on the Compose engine. By default, an existing "
-        "project stays where it is, and a new one runs on the engine.",
-    ),
+    run_on: str | None = cli.option("--run-on", type=cli.choice("pods", "engine"), hidden=True),
     exec_service: str | None = cli.option(
         "--exec",
         metavar="SERVICE",
@@ -209,6 +205,8 @@ def _run(context: Context, flags: Flags) -> None:
     typed = flags.selection
     namespace = _namespace_of(context)
     interview = Interview(typed, context.namespace, flags.ask, flags.run_on, namespace)
+    if flags.run_on == PODS:
+        _refuse_compose_on_pods(interview.selection, flags.down)
     if flags.dry_run:
         interview.complete(is_final=True)
         print_plan(interview.selection, namespace, bool(context.namespace), flags.run_on, as_json=bool(flags.output))
@@ -232,6 +230,14 @@ def _run(context: Context, flags: Flags) -> None:
         _run_action(context, flags, interview, objects)
     finally:
         run_blocking(client.aclose())
+
+
+def _refuse_compose_on_pods(selection: Selection, deletes: bool) -> None:
+    """Raise CtlError for a Compose project, before the cluster is started or anything is deleted."""
+    is_compose = False
+    with suppress(CtlError):  # the later steps ask which files to use, or report the problem
+        is_compose = choose_files(selection, Path.cwd(), set()).is_compose
+    choose_place(is_compose, PODS, deletes)
 
 
 def _leave_closed_terminal(*_: object) -> None:
@@ -321,7 +327,7 @@ def _settle_ownership(context: Context, objects: Objects, take_over: str | None,
             other = project_id(requested, origin.namespace)
             stack.enter_context(_exclusive(context.layout.state_dir, other, str(requested)))
         engine = find_engine(context, origin)
-        run_blocking(settle_ownership(objects, engine, origin, requested, deploys))
+        run_blocking(settle_ownership(objects, engine, origin, requested, deploys, context.layout.state_dir))
 
 
 @contextmanager

@@ -5,8 +5,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 
-from knarr.containers.dev_projects import claim_notice
-from knarr.control.client import Client
+from knarr.containers.dev_projects import read_records
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.engine.api import connect
@@ -16,33 +15,23 @@ from knarr.ctl.dev.display.dashboard import Dashboard
 from knarr.ctl.dev.display.web_status import WebStatus
 from knarr.ctl.dev.flags import Flags
 from knarr.ctl.dev.local import LocalService
-from knarr.ctl.dev.plan.placement import ENGINE, PODS, Placement, choose_placement
-from knarr.ctl.dev.plan.plan import Request
+from knarr.ctl.dev.plan.placement import choose_place
+from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.application import load_compose_project
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.startup import own_annotations, settle_files
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.engine.target import Engine
-from knarr.ctl.dev.targets.existing import find_engine, presence_on_pods
-from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.target import PodTarget
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.console.details import details_hidden
-from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.progress import report_progress, warn
+from knarr.ctl.projects.old_claims.move import move_data, record_old_pods
+from knarr.ctl.projects.origin import image_owner
+from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
-
-STAYS_ON_PODS = """New Compose projects run on the engine, which behaves as Docker does.
-On pods, a container loses the files outside its volumes when it restarts, a service that fails runs again even without
-a restart policy, and a service that has completed may run again when the cluster restarts.
-To move this project to the engine:
-  1. Export its data, for example with 'ctl compose exec -T db pg_dumpall -U postgres > dump.sql'.
-  2. Run '{dev} --down', which keeps the volumes, and then '{dev} --run-on engine'.
-     To keep migrations from running before the import, add the name of the database's service to that command.
-  3. Import the data. When you have checked it, delete the old volumes with '{dev} --down --volumes --run-on pods'."""
 
 
 def develop(
@@ -60,24 +49,24 @@ def develop(
     with KindDiscovery(context):
         selection, _ = settle_files(selection, origin.directory, release, find_own)
     project = load_compose_project(selection, origin.directory, set())
-    placement = _place(context, client, origin, project, flags.run_on)
+    runs_on = choose_place(project is not None, flags.run_on)
     about = {
         "name": origin.directory.name,
         "directory": str(origin.directory),
-        "runsOn": placement.runs_on,
-        "runsOnReason": placement.reason,
+        "runsOn": runs_on,
     }
     loop = Loop(context, is_quiet=not flags.verbose, owner=owner)
-    request = Request(selection, origin.directory, placement, release, context.namespace)
+    request = Request(selection, origin.directory, runs_on, release, context.namespace)
     local_service = None
     if flags.local is not None:
         local_service = LocalService(context, loop, owner, flags.local, flags.services, flags.host_ports)
         request = replace(request, adapt=local_service.adapt)
     target: Target
-    if project and placement.runs_on == ENGINE:
+    if project:
         resources = Resources(connect(context), origin, objects.arguments)
         request = replace(request, project_name=_choose_name(resources, project))
         about["composeProject"] = request.project_name
+        _move_old_claims(context, objects, resources, request)
         with details_hidden():
             run_blocking(objects.ensure_namespace(origin.namespace))  # for the status
         target = Engine(context, client, resources, request, loop)
@@ -95,6 +84,16 @@ def develop(
             stack.enter_context(local_service.attached())
             loop.on_change = partial(_poll_local, local_service, target, dashboard)
         loop.run(target)
+
+
+def _move_old_claims(context: Context, objects: Objects, resources: Resources, request: Request) -> None:
+    """Move the project's data to the engine, if an earlier version of knarr ran the project on pods."""
+    state_dir = context.layout.state_dir
+    record_old_pods(state_dir, objects.client, objects.project, objects.origin)
+    if objects.project in read_records(state_dir):
+        project = make_plan(request, set()).project
+        resources.check(project)  # the volumes with the project's names may belong to another project
+        move_data(context, resources.client, project, objects.project)
 
 
 def _choose_name(resources: Resources, project: Project) -> str:
@@ -122,26 +121,6 @@ def _poll_local(local: LocalService, target: Target, dashboard: Dashboard) -> No
     local.poll(target)
     dashboard.local = local.running
     dashboard.refresh()
-
-
-def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:
-    """Choose between pods and the Compose engine, and explain a surprising choice to the user."""
-    if project is None:
-        if run_on == ENGINE:
-            fail("--run-on engine needs a Compose project: manifests and charts run on pods")
-        return Placement(PODS)
-    existing = {PODS: presence_on_pods(client, origin, project)}
-    if engine := find_engine(context, origin):
-        existing[ENGINE] = engine.presence(project)
-    placement = choose_placement(project, run_on, existing, _down_command(context))
-    if placement.runs_on == ENGINE and existing[PODS]:
-        report_progress(str(placement))
-    elif placement.runs_on == PODS and not run_on and claim_notice(context.layout.state_dir, project_id(*origin)):
-        command = suggest(f"ctl dev -n {context.namespace}" if context.namespace else "ctl dev")
-        report_progress(f"{placement} {STAYS_ON_PODS.format(dev=command)}")
-    if placement.warning:
-        warn(placement.warning)
-    return placement
 
 
 def _down_command(context: Context) -> str:

@@ -15,11 +15,11 @@ from knarr.ctl.client.urls.container import published_targets
 from knarr.ctl.client.urls.lookup import forwarder_report_dir, wait_for_urls
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target, Url
 from knarr.ctl.client.urls.reach import Shell
-from knarr.ctl.dev.targets.origin import ORIGIN, directory_of, project_id
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import ORIGIN, directory_of, project_id
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 

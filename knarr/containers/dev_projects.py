@@ -1,16 +1,16 @@
-"""Records which Compose projects have pods or volumes in the cluster, because ``ctl dev`` has deployed them.
+"""Reads the records of the Compose projects that knarr 0.10 or earlier has deployed on pods.
 
-The records serve programs that cannot ask the API server: the Docker engine, and ``ctl compose`` while the cluster is
-stopped. A record is outdated if its namespace was deleted, so it never decides what is changed or deleted.
+A record shows, without a request to the cluster, that a project's data may still be in claims. It is removed when
+that data has been moved to the engine (see ``ctl/projects/old_claims/move.py``).
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.storage.files import replace_file
+from knarr.storage.files import remove_durably, replace_file
 
 DIRECTORY = "kubelet/dev-projects"
 """The place of the records in the state directory. They are beside the pods' volumes, and are purged with them."""
@@ -25,59 +25,42 @@ class Record(NamedTuple):
     name: str
     directory: str
     namespace: str
-    containers: Mapping[str, str] = {}
-    """Maps the names that Compose would give to containers to the names of their services."""
+    postponed: Sequence[str] | None = None
+    """The claims that a move has left out, or None if the project has not been moved."""
+
+    @property
+    def engine_name(self) -> str:
+        """The project's name on the engine, which has no namespaces."""
+        return self.name if self.namespace == "default" else f"{self.name}-{self.namespace}"
+
+    def matches(self, name: str, directory: Path | None) -> bool:
+        """Return whether this is the project ``name``, deployed from ``directory`` (if given) or from a parent."""
+        return name in (self.name, self.engine_name) and (not directory or directory.is_relative_to(self.directory))
 
 
-def write_record(state_dir: Path, project_id: str, record: Record) -> None:
-    """Record a project, unless the user may not write to the state directory."""
-    with suppress(OSError):
-        (state_dir / DIRECTORY).mkdir(exist_ok=True)
-        replace_file(_path(state_dir, project_id), json.dumps({"version": VERSION, **record._asdict()}), shared=True)
-
-
-def remove_record(state_dir: Path, project_id: str) -> None:
-    """Remove a project's record, if there is one."""
-    with suppress(OSError):
-        _notice_path(state_dir, project_id).unlink(missing_ok=True)
-        _path(state_dir, project_id).unlink()
-
-
-def claim_notice(state_dir: Path, project_id: str) -> bool:
-    """Record that the user is told how a project on pods differs from Docker. Return False if that happened before."""
-    path = _notice_path(state_dir, project_id)
-    is_first = True
-    with suppress(OSError):
-        is_first = not path.exists()
-        path.parent.mkdir(exist_ok=True)
-        path.touch()
-    return is_first
-
-
-def read_records(state_dir: Path) -> list[Record]:
-    """Return the records that can be read."""
-    records = []
+def read_records(state_dir: Path) -> dict[str, Record]:
+    """Return the records that can be read, by project ID."""
+    records = {}
     with suppress(OSError):
         for path in sorted((state_dir / DIRECTORY).glob("*.json")):
             with suppress(OSError, ValueError, KeyError, TypeError):
                 stored = json.loads(path.read_bytes())
                 name, directory, namespace = (str(stored[field]) for field in ("name", "directory", "namespace"))
-                records.append(Record(name, directory, namespace, dict(stored.get("containers", {}))))
+                records[path.stem] = Record(name, directory, namespace, stored.get("postponed"))
     return records
 
 
-def find_record(state_dir: Path, name: str, directory: Path | None) -> Record | None:
-    """Return the record of the project ``name`` that was deployed from ``directory``, if any, or from a parent."""
-    for record in read_records(state_dir):
-        has_name = name in (record.name, f"{record.name}-{record.namespace}")
-        if has_name and (directory is None or directory.is_relative_to(record.directory)):
-            return record
-    return None
+def write_record(state_dir: Path, project_id: str, record: Record) -> None:
+    """Record a project durably. Raises OSError."""
+    (state_dir / DIRECTORY).mkdir(exist_ok=True)
+    replace_file(_path(state_dir, project_id), json.dumps({"version": VERSION, **record._asdict()}), shared=True)
+
+
+def remove_record(state_dir: Path, project_id: str) -> None:
+    """Remove a project's record durably, if there is one. Raises OSError."""
+    if project_id in read_records(state_dir):
+        remove_durably(_path(state_dir, project_id))
 
 
 def _path(state_dir: Path, project_id: str) -> Path:
     return state_dir / DIRECTORY / f"{project_id}.json"
-
-
-def _notice_path(state_dir: Path, project_id: str) -> Path:
-    return state_dir / DIRECTORY / f"{project_id}.notice"

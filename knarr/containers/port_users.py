@@ -68,8 +68,7 @@ def describe_workload(kind: str, name: str, namespace: str, labels: Mapping[str,
 def describe_container(name: str, labels: Mapping[str, str]) -> Holder:
     """Describe a Docker container that has a port."""
     if project := labels.get("com.docker.compose.project"):
-        # Without --run-on, the command would stop the pods of a project that also runs there.
-        remedy = f"run 'ctl compose --run-on engine -p {project} stop'"
+        remedy = f"run 'ctl compose -p {project} stop'"
         return Holder(f"the container {name} of the Compose project {project}", remedy)
     return Holder(f"the container {name}", f"run 'ctl container stop {name}'")
 

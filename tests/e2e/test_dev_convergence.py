@@ -21,12 +21,12 @@ from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client, errors
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.documents import PROJECT, key_of
-from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.origin import Origin, project_id
 from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.protos.k8s.apps_v1_pb2 import ControllerRevision, Deployment, StatefulSet
 from knarr.protos.k8s.batch_v1_pb2 import Job

@@ -9,10 +9,9 @@ from typing import Any
 from aiohttp import web
 
 from knarr.cri_runtime.engine.engine import Engine
-from knarr.cri_runtime.engine.errors import BadRequest, NotFound, discard_warning
+from knarr.cri_runtime.engine.errors import BadRequest, discard_warning
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
-from knarr.cri_runtime.engine.second_copies import missing_container_advice
 from knarr.formats.go_json import decode, discarded_fields, loads
 from knarr.streams.transport import LosslessProtocol, send_nowait
 
@@ -36,14 +35,7 @@ def engine_of(request: web.Request) -> Engine:
 
 def container_of(request: web.Request) -> Container:
     """The container that the route's ``{name}`` refers to. Raises NotFound, BadRequest."""
-    engine = engine_of(request)
-    name = request.match_info["name"]
-    try:
-        return engine.containers.find(name)
-    except NotFound as err:
-        if advice := missing_container_advice(engine.state_dir, name):
-            raise NotFound(f"{err}. {advice}") from err
-        raise
+    return engine_of(request).containers.find(request.match_info["name"])
 
 
 def version_of(request: web.Request) -> tuple[int, ...]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
-from knarr.ctl.dev.plan.placement import ENGINE, PLACES, PODS, Placement, choose_placement
+from knarr.ctl.dev.plan.placement import ENGINE, choose_place
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.plan.steps import (
     Step,
@@ -25,7 +25,6 @@ from knarr.ctl.dev.project.application import Application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, describe_files
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.startup import settle_files
-from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.watch.rules import ALL_FILES
 
@@ -66,21 +65,16 @@ def _describe_plan(selection: Selection, release: Release, namespace: str | None
     sources: set[Path] = set()
     selection, choice = settle_files(selection, directory, release)
     project = load_compose_project(selection, directory, sources)
-    if project:
-        placement = choose_placement(project, run_on)
-    elif run_on == ENGINE:
-        fail("--run-on engine needs a Compose project: manifests and charts run on pods")
-    else:
-        placement = Placement(PODS, "it consists of Kubernetes objects")
-    request = Request(selection, directory, placement, release, namespace)
+    runs_on = choose_place(project is not None, run_on)
+    request = Request(selection, directory, runs_on, release, namespace)
     plan = make_plan(request, sources)
     application = plan.application
     files = project.files if project else choice.files
     return {
         "files": [shorten(str(name)) for name in files],
         "reason": choice.reason,
-        "runsOn": placement.runs_on,
-        "runsOnReason": placement.reason,
+        "runsOn": runs_on,
+        "runsOnReason": "it is a Compose project" if project else "it consists of Kubernetes objects",
         "profiles": _list_profiles(application, selection),
         "build": list(list_builds(application, selection.images)),
         "releases": [_describe_release(release) for release in application.releases],
@@ -90,7 +84,7 @@ def _describe_plan(selection: Selection, release: Release, namespace: str | None
         "reload": _list_reloads(sources),
         "forward": list(list_forwards(application)),
         "hooks": list(_list_hooks(application)),
-        "notes": _list_notes(application, placement),
+        "notes": list(dict.fromkeys(application.pipeline.config.findings.notes)) if application.pipeline else [],
     }
 
 
@@ -107,7 +101,7 @@ def _describe_release(release: Release) -> Step:
 
 def _list_hooks(application: Application) -> Iterator[Step]:
     project = application.project
-    for name in project.services if application.is_converted else ():
+    for name in project.services if application.is_compose else ():
         for container in project.pre_start_of(name):
             command = [*(container.get("entrypoint") or ()), *(container.get("command") or ())]
             yield {"phase": "pre_start", "service": name, "command": command, "onHost": False}
@@ -120,15 +114,6 @@ def _list_hooks(application: Application) -> Iterator[Step]:
             "command": hook.command,
             "onHost": bool(hook.directory),
         }
-
-
-def _list_notes(application: Application, placement: Placement) -> list[str]:
-    if application.pipeline:
-        notes = application.pipeline.config.findings.notes
-        return list(dict.fromkeys(notes))
-    if placement.runs_on != ENGINE:  # on pods, the differences are warnings already
-        return []
-    return [f"on pods, {text}" for text in placement.differences]
 
 
 def _list_reloads(sources: set[Path]) -> list[str]:
@@ -144,7 +129,8 @@ def _list_reloads(sources: set[Path]) -> list[str]:
 
 def _format_plan(plan: dict[str, Any]) -> Iterator[str]:
     yield f"The application is {describe_files(plan['files'])}, because {plan['reason']}."
-    yield f"It would run {PLACES[plan['runsOn']]}, because {plan['runsOnReason']}."
+    place = "on the Compose engine" if plan["runsOn"] == ENGINE else "on pods"
+    yield f"It would run {place}, because {plan['runsOnReason']}."
     if plan["profiles"]:
         yield f"Active profiles: {', '.join(plan['profiles'])}"
     reloads = [f"{path}: reload" for path in plan["reload"]]

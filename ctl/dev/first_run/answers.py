@@ -14,9 +14,9 @@ from typing import Any
 from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.project.offers import NO_OWN_CODE, PREBUILT
 from knarr.ctl.dev.project.questions import Flag
-from knarr.ctl.dev.targets.origin import Origin, directory_of, identity_of, read_identity
-from knarr.ctl.dev.targets.ownership import is_outdated, may_be_same
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.origin import Origin, directory_of, identity_of, read_identity
+from knarr.ctl.projects.ownership import is_outdated, may_be_same
 from knarr.ctl.projects.progress import warn
 from knarr.storage.files import make_directory, replace_file
 

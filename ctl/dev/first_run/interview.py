@@ -23,7 +23,7 @@ from knarr.ctl.dev import prompts
 from knarr.ctl.dev.first_run.answers import Choices, read_answers, write_answers
 from knarr.ctl.dev.plan.images import link_references
 from knarr.ctl.dev.plan.needs import DataNeed, Need, find_needs, may_generate
-from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.placement import PODS
 from knarr.ctl.dev.plan.plan import Plan, Request, plan_for_pods
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import OTHER_TOOLS, Selection, choose_files
@@ -190,11 +190,11 @@ class Interview:
             try:
                 selection, choice = settle_files(self.selection, directory, release)
                 if project := load_compose_project(selection, directory, set()):
-                    application = Application(project, [], is_converted=True)
+                    application = Application(project, [], is_compose=True)
                 else:
                     application = load_application(selection, directory, read, release, self._namespace)
                 self._application = application
-                request = Request(selection, directory, Placement(PODS), release, self._namespace)
+                request = Request(selection, directory, PODS, release, self._namespace)
                 with suppress(CtlError):  # other files would not fix the flags
                     self._plan = plan_for_pods(application, request)
                 return find_offers(link_references(application), choice, self.selection, directory)

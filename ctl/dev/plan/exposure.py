@@ -72,8 +72,6 @@ def add_local_aliases(documents: Sequence[Document]) -> None:
 
 def default_forwards(application: Application) -> list[Forward]:
     """Return port forwards for the HTTP ports of locally built workloads that have no Service or port forward."""
-    if application.is_converted:  # a Compose file says which ports are published
-        return []
     declared = application.pipeline.forwards if application.pipeline else ()
     forwards = []
     for document in application.documents:

@@ -16,7 +16,7 @@ def link_references(application: Application) -> Application:
 
     A string that only might be such a reference causes a warning.
     """
-    if application.is_converted:  # Compose replaces no image in a variable
+    if application.is_compose:  # Compose replaces no image in a variable
         return application
     builders = _find_builders(application)
     if not builders:

@@ -68,9 +68,6 @@ def _choose_workload(application: Application, name: str) -> Choice:
 
 def _has_other_users(application: Application, service: str) -> bool:
     """Return whether a service's image is used by several containers or referenced outside a container spec."""
-    # A Compose service has its own build, even if the image has the same name as another's.
-    if application.is_converted:
-        return False
     containers = [item for document in application.documents for item in containers_in(document)]
     users = [item for item in containers if application.service_of(item) == service]
     is_referenced = any(service in names for names in application.references.values())

@@ -146,8 +146,6 @@ def referenced_keys(document: Document) -> set[Key]:
 
 def find_needs(plan: Plan, cluster: Mapping[Key, Found]) -> list[Need]:
     """Return the dependencies that exist neither in the plan nor in ``cluster``, with namespaces first."""
-    if plan.application.is_converted:  # the conversion defines all that it refers to
-        return []
     defined = [*plan.defined_objects, *plan.unknown_objects]
     existing = {**cluster, **_provided_by(defined)}
     needs: dict[Key, Need] = {}

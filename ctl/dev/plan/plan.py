@@ -11,7 +11,7 @@ from pathlib import Path
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.dev.plan.images import link_references
-from knarr.ctl.dev.plan.placement import ENGINE, Placement
+from knarr.ctl.dev.plan.placement import ENGINE
 from knarr.ctl.dev.project.application import (
     Application,
     HookRunner,
@@ -34,7 +34,7 @@ class Request:
 
     selection: Selection
     directory: Path
-    placement: Placement
+    runs_on: str
     release: Release
     """The cluster and default namespace to use when rendering Helm charts."""
     namespace: str | None = None
@@ -69,18 +69,20 @@ def make_plan(request: Request, sources: set[Path], run_hooks: HookRunner | None
 
     The files that define the project are added to ``sources``, even if loading fails.
     """
-    if request.placement.runs_on == ENGINE:
+    if request.runs_on == ENGINE:
         return _warn_about_tokens(_plan_for_engine(request, sources))
     selection = request.selection
     release = request.release
     application = load_application(selection, request.directory, sources, release, request.namespace, run_hooks)
+    if application.is_compose:
+        fail("the application is now a Compose project: start 'ctl dev' again to run it on the engine")
     return _warn_about_tokens(plan_for_pods(application, request))
 
 
 def _warn_about_tokens(plan: Plan) -> Plan:
     """Warn if the plan would deploy unreplaced placeholders, such as ``{{password}}``. Return the plan unchanged."""
     documents = plan.application.documents
-    if plan.application.is_converted:
+    if plan.application.is_compose:
         documents = []
         for name, service in plan.project.services.items():
             # Compose has already replaced its variables, so the remaining ones are meant for the container.
@@ -116,5 +118,5 @@ def _plan_for_engine(request: Request, sources: set[Path]) -> Plan:
     if not project.services:
         fail("no service selected: activate a profile with --profile")
     names = [find_service(name, project.services) for name in selection.services]
-    application = Application(project.choose(names), documents=[], is_converted=True)
+    application = Application(project.choose(names), documents=[], is_compose=True)
     return Plan(request.adapt(application), defined_services={*project.services})

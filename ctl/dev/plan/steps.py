@@ -106,7 +106,7 @@ def is_path_missing(need: Need) -> bool:
 def list_objects(application: Application) -> Iterator[Step]:
     """Yield each Kubernetes object or Compose container to deploy, with the images that it uses."""
     project = application.project
-    if application.is_converted and not application.documents:
+    if application.is_compose:
         for name in project.services:
             images = [project.image_of(name)]
             yield {"kind": "Container", "namespace": "", "name": name, "images": images}
@@ -185,7 +185,7 @@ def list_forwards(application: Application) -> Iterator[Step]:
     if application.pipeline:
         for forward in application.pipeline.forwards:
             yield _forward(forward.resource, forward.port, forward.local_port, "portForward")
-    if application.is_converted:
+    if application.is_compose:
         reason = "published in the Compose file"
         for name, service in application.project.services.items():
             for published in service.get("ports", ()):

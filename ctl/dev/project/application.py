@@ -1,7 +1,7 @@
 """Finds what to deploy, and which of its images to build. Reads files, but changes nothing."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from os.path import relpath
 from pathlib import Path
@@ -41,9 +41,7 @@ from knarr.ctl.dev.project.tokens import is_placeholder
 from knarr.ctl.lib.errors import CtlError, causes, fail
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.convert import HOOK_SUFFIX, SEEDER_SUFFIX
-from knarr.ctl.projects.compose.local import LocalConversion
-from knarr.ctl.projects.compose.model import Service
-from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
+from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 
@@ -60,7 +58,7 @@ class Application:
 
     project: Project
     documents: list[Document]
-    is_converted: bool
+    is_compose: bool
     """Whether the application is defined by a Compose file instead of Kubernetes manifests or charts."""
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
     """Maps each image name in the manifests to the services that provide the image."""
@@ -77,16 +75,6 @@ class Application:
 
     Only references that file sync cannot update are included, such as an image field in a custom resource.
     """
-
-    def possible_one_shots(self) -> set[str]:
-        """The names of the workloads that Compose would not restart after a successful exit."""
-        if not self.is_converted:
-            return set()
-        names = set()
-        for name, service in self.project.services.items():
-            if replicas_of(service) == 1 and restart_policy_of(service)[0] in ("", "no", "on-failure"):
-                names.add(object_name(name))
-        return names
 
     def service_of(self, container: Document) -> str | None:
         """Return the service that provides a container's image, preferring a service named like the container."""
@@ -122,7 +110,7 @@ def load_application(
             objects = _render(pipeline, release, namespace, sources, run_hooks)
             return _with_artifacts(pipeline, objects, directory)
         if choice.is_compose:
-            return _convert(ComposeFiles(choice, selection, directory, sources).load(), sources)
+            return Application(ComposeFiles(choice, selection, directory, sources).load(), [], is_compose=True)
         return _load_manifests(choice, selection, directory, sources, release)
     except UnansweredError:
         raise
@@ -303,41 +291,12 @@ def _with_artifacts(pipeline: Pipeline, objects: Objects, directory: Path) -> Ap
     return Application(
         project=Project(object_name(directory.name), directory, [], environment, model, {}),
         documents=objects.documents,
-        is_converted=False,
+        is_compose=False,
         services_by_image=services_by_image,
         releases=objects.releases,
         build_reasons={name: artifact.source.reason for name, artifact in artifacts.items()},
         pipeline=pipeline,
     )
-
-
-# -- Compose --------------------------------------------------------------------------------------
-
-
-def _convert(project: Project, sources: set[Path]) -> Application:
-    if not project.services:
-        fail("no service selected: the Compose file has none")
-    for service in project.services.values():
-        sources.update(_embedded_files(project, service))
-    conversion = LocalConversion(project)
-    for note in conversion.notes:
-        warn(note)
-    documents = list(conversion.objects.values())
-    services_by_image: dict[str, list[str]] = {}
-    for name in project.services:
-        services_by_image.setdefault(project.image_of(name), []).append(name)
-    return Application(project, documents, is_converted=True, services_by_image=services_by_image)
-
-
-def _embedded_files(project: Project, service: Service) -> Iterator[Path]:
-    """Yield the host files that are copied into ConfigMaps and Secrets when a Compose service is converted."""
-    for mount in service.get("volumes", ()):
-        path = Path(mount.get("source", ""))
-        if mount.get("read_only") and path.is_file() and path.is_relative_to(project.directory):
-            yield path
-    for _, _, resource in project.files_of(service):
-        if "file" in resource:
-            yield Path(resource["file"])
 
 
 # -- manifests and charts -------------------------------------------------------------------------
@@ -354,7 +313,7 @@ def _load_manifests(
     application = Application(
         project=builds.to_project(compose, directory),
         documents=objects.documents,
-        is_converted=False,
+        is_compose=False,
         services_by_image=builds.services_by_image,
         releases=objects.releases,
         build_reasons=builds.reasons,

@@ -39,7 +39,7 @@ _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
 def find_offers(application: Application, choice: Choice, selection: Selection, directory: Path) -> list[Question]:
     """Return optional questions that help run the project's own code. An answer may make later questions obsolete."""
     rivals = [] if selection.files else _offer_rivals(choice, selection, directory)
-    if not application.is_converted:
+    if not application.is_compose:
         questions = rivals + _for_objects(application, choice, selection, directory)
         return _offer_other_parts(questions, choice, selection, directory)
     env_files = ComposeFiles(choice, selection, directory, set()).find_offers()

@@ -32,7 +32,7 @@ def refuse_subcommand(application: Application, names: Sequence[str]) -> None:
 
 
 def select_services(application: Application, names: Collection[str]) -> Application:
-    """Return the application with only the named workloads, their Compose dependencies and Helm hooks.
+    """Return the application with only the named workloads and Helm hooks.
 
     Objects other than workloads are kept, except for Services that select only removed workloads. Raises CtlError.
     """
@@ -42,9 +42,6 @@ def select_services(application: Application, names: Collection[str]) -> Applica
     known = [workload["metadata"].get("name", "") for workload in workloads]
     selected = {find_service(name, known) for name in names}
     project = application.project
-    if application.is_converted:
-        services = [name for name in project.services if object_name(name) in selected]
-        selected.update(map(object_name, project.choose(services).services))
     # Helm runs its hooks regardless of the selection, so their images must be built.
     kept = [item for item in workloads if item["metadata"].get("name") in selected or hook_events(item)]
     dropped = [item for item in workloads if item not in kept]

@@ -8,11 +8,11 @@ from knarr.ctl.dev.reset.decisions import plan_reset
 from knarr.ctl.dev.reset.engine import EngineService
 from knarr.ctl.dev.reset.pods import RESETTABLE, PodService
 from knarr.ctl.dev.targets.existing import find_engine, find_project
-from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.labels import PROJECT
+from knarr.ctl.projects.origin import Origin
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 

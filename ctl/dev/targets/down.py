@@ -17,7 +17,6 @@ from knarr.ctl.dev.project.choice import Selection, describe_files
 from knarr.ctl.dev.project.documents import PROJECT, key_of
 from knarr.ctl.dev.targets.existing import find_engine, find_project
 from knarr.ctl.dev.targets.https import delete_aliases
-from knarr.ctl.dev.targets.origin import Origin, image_owner
 from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, has_data, key_of_object
@@ -25,6 +24,7 @@ from knarr.ctl.dev.targets.pods.tracker import workload_name
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.markers import PART_OF, STATUS_PREFIX
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import Origin, image_owner
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import Images
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -54,7 +54,7 @@ def take_down(
     if place != ENGINE:
         uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
         on_pods = run_blocking(objects.delete_all(with_claims, uninstall_releases))
-        if with_claims or not any(map(has_data, on_pods)):
+        if with_claims or not any(map(has_data, on_pods)):  # there are no old claims to move
             remove_record(context.layout.state_dir, objects.project)
     if not was_on_engine and not on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
@@ -149,7 +149,7 @@ def _is_essential(obj: ApiObject) -> bool:
 
 
 def _is_defined(obj: ApiObject, application: Application) -> bool:
-    if application.is_converted:  # as in Compose, the project's name identifies the application
+    if application.is_compose:  # as in Compose, the project's name identifies the application
         return obj.metadata.labels.get(PART_OF) == object_name(application.project.name)
     if obj.metadata.annotations.get("meta.helm.sh/release-name") in {item.name for item in application.releases}:
         return True

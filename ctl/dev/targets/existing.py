@@ -5,17 +5,14 @@ import os
 from collections.abc import Sequence
 from contextlib import redirect_stderr, suppress
 from pathlib import Path
-from typing import Any
 
 from knarr.control.api.meta import is_deleting
-from knarr.control.client import Client
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.engine.api import connect
 from knarr.ctl.client.engine.streams import execute
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
-from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.project.application import Application, load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection, has_default_compose_file
 from knarr.ctl.dev.project.custom_kinds import any_custom_kind
@@ -26,7 +23,6 @@ from knarr.ctl.dev.targets.copy_back.containers import in_pod, on_engine
 from knarr.ctl.dev.targets.copy_back.paths import SyncedPath, find_synced_paths
 from knarr.ctl.dev.targets.copy_back.transfer import copying_back
 from knarr.ctl.dev.targets.engine.resources import Resources
-from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
@@ -34,12 +30,10 @@ from knarr.ctl.lib.console.streams import exec_in
 from knarr.ctl.lib.errors import CtlError, Failure, fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container
-from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import Origin
 from knarr.ctl.projects.progress import warn
-from knarr.protos.k8s.apps_v1_pb2 import Deployment
-from knarr.protos.k8s.batch_v1_pb2 import Job
-from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
+from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -61,25 +55,6 @@ def find_project(selection: Selection, name: str = "") -> Project | None:
     with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
         return load_compose_project(selection, Path.cwd(), set(), name)
     return None
-
-
-def presence_on_pods(client: Client, origin: Origin, project: Project) -> Presence:
-    """Return how much of a project exists in the cluster, including objects from ``ctl compose convert``."""
-
-    def is_own(obj: Any) -> bool:
-        labels = obj.metadata.labels
-        if PROJECT in labels:
-            return bool(labels[PROJECT] == project_id(*origin))
-        return bool(labels.get(PART_OF) == object_name(project.name))
-
-    def find(kind: Any) -> list[Any]:
-        objects = run_blocking(client.list(kind, origin.namespace)).items
-        return [obj for obj in objects if is_own(obj) and not is_deleting(obj)]
-
-    workloads = [*find(Deployment), *find(Job)]
-    if any(PROJECT in obj.metadata.labels for obj in workloads):
-        return Presence.DEPLOYED
-    return Presence.DATA if workloads or find(PersistentVolumeClaim) else Presence.NOTHING
 
 
 def run_in_service(context: Context, objects: Objects, selection: Selection, name: str, command: Sequence[str]) -> None:
@@ -141,7 +116,7 @@ def _synced_paths(selection: Selection, project: Project | None, name: str, cont
         with redirect_stderr(io.StringIO()), any_custom_kind():
             if project:
                 service = find_service(name, project.services)
-                application = Application(project, [], is_converted=True)
+                application = Application(project, [], is_compose=True)
                 return find_synced_paths(application, service)
             selection, choice = settle_files(selection, directory, Release(NO_CLUSTER, "default"))
             has_named_file = choice.skaffold_file or choice.compose_files

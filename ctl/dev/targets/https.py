@@ -22,12 +22,12 @@ from knarr.ctl.client.urls.https import HttpsPorts, https_url
 from knarr.ctl.client.urls.reach import Unreachable
 from knarr.ctl.dev.plan.https_names import WebPort, choose_domain
 from knarr.ctl.dev.project.documents import PROJECT, Key
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin, image_owner, project_id
 from knarr.ctl.dev.targets.status import CHECK_S, URL_TIMEOUT_S, ServiceStatus
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.trust.record import is_trusted, read_record
 from knarr.ctl.local.trust.replacement import REMEDY, describe_outdated
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import ORIGIN, Origin, image_owner, project_id
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress

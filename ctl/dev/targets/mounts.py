@@ -1,4 +1,4 @@
-"""Helpers for Compose mounts that are shared by the pod and engine deployments."""
+"""Helpers for the mounts of Compose services."""
 
 from contextlib import suppress
 from pathlib import Path

@@ -3,13 +3,14 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from knarr.containers.dev_projects import read_records, remove_record, write_record
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.targets.engine.resources import Resources
-from knarr.ctl.dev.targets.origin import Origin, read_identity
-from knarr.ctl.dev.targets.ownership import Plan, Verdict, format_choice, plan_takeover
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.markers import SUPPLIED
+from knarr.ctl.projects.origin import Origin, read_identity
+from knarr.ctl.projects.ownership import Plan, Verdict, format_choice, plan_takeover
 from knarr.ctl.projects.progress import report_progress
 
 
@@ -19,11 +20,12 @@ async def settle_ownership(
     origin: Origin,
     requested: Path | None = None,
     deploys: bool = True,
+    state_dir: Path | None = None,
 ) -> None:
     """Relabel the resources that belong to this project, or raise CtlError if their owner is unclear.
 
     ``requested`` is the value of ``--take-over``. If ``deploys`` is False, a similarly named project causes only a
-    note.
+    note. The record of a project's old claims, in ``state_dir``, follows these claims to their new owner.
     """
     found = await objects.find_marked()
     present = [(obj, mark) for obj, mark in found if not obj.metadata.HasField("deletionTimestamp")]
@@ -38,7 +40,13 @@ async def settle_ownership(
     if requested and engine:
         _require_one_name(engine, plan, origin, requested)
     _report_adopted(plan, origin, requested)
+    records = read_records(state_dir) if state_dir else {}
+    moved = records.keys() & {mark.project for mark in plan.adopted} - {objects.project}
+    if state_dir and moved:
+        write_record(state_dir, objects.project, records[min(moved)]._replace(directory=str(origin.directory)))
     await objects.take_over(found, plan.adopted)
+    if state_dir and moved:
+        remove_record(state_dir, min(moved))
     if engine:
         engine.take_over(plan.adopted)
 

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from knarr.ctl.client.context import is_listening
 from knarr.ctl.docker.compose.config_output import printed_project, printed_template, variables_of
 from knarr.ctl.docker.compose.group import SERVICES, Session, compose_command, print_lines
 from knarr.ctl.lib.errors import fail
@@ -14,8 +15,9 @@ from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.progress import report_progress
 from knarr.storage.files import writing_privately
 lazy from knarr.control.commands.yaml_output import dump
-lazy from knarr.ctl.docker.compose.pods.export import Export, image_finder
 lazy from knarr.ctl.lib.printing.docker_format import format_rows
+lazy from knarr.ctl.projects.compose.export import Export
+lazy from knarr.ctl.projects.watch.images import image_config
 
 OUTPUT = cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="Write to FILE [stdout].")
 LISTS = ("services", "volumes", "networks", "profiles", "images")
@@ -133,7 +135,13 @@ def convert(session: Session, names: Sequence[str], output: Path | None, fill_wi
     \b
         ctl compose convert -o app.yaml
     """
-    conversion = Export(session.project(names).choose(names), image_finder(session.context), fill_with_shell)
+    socket = str(session.context.layout.runtime_socket)
+
+    def find_image(name: str) -> Data:
+        # The runtime is not started for this, because it would also start containers.
+        return image_config(f"unix://{socket}", name) if is_listening(socket) else {}
+
+    conversion = Export(session.project(names).choose(names), find_image, fill_with_shell)
     _write(conversion.text(), output)
     for note in conversion.notes:
         report_progress(f"Warning: {note}")

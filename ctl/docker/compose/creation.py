@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.ctl.docker.compose.group import SERVICES, TIMEOUT, Session
+from knarr.ctl.docker.compose.old_pods import move_from_pods
 from knarr.ctl.docker.prompts import confirm
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
@@ -19,8 +20,6 @@ from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 from knarr.formats.units import is_number
 
-UP_ON_PODS = "To build, start and update its services, run '{dev}'"
-SCALE_ON_PODS = "To scale a service, set 'scale' in the Compose file, and run '{dev}'"
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 PREPARATION = cli.options(
     cli.option("--build", is_flag=True, help="Build all images, not only those that are missing."),
@@ -95,7 +94,6 @@ class Creation:
 
     def select(self, session: Session, sources: set[Path] | None = None) -> Project:
         """Load the project, select the services to start, and apply ``--scale``."""
-        session.use_answers()
         whole = session.project(self.names, sources)
         project = whole.choose(self.names, not self.no_deps)
         if not project.services:
@@ -109,15 +107,20 @@ class Creation:
         check(project)
         return project
 
-    def prepare(self, session: Session, project: Project) -> None:
-        """Pull and build the images, and remove or report orphaned containers."""
+    def prepare(self, session: Session, project: Project, starts: bool = True) -> None:
+        """Pull and build the images, and remove or report orphaned containers.
+
+        If the command ``starts`` services, the project's data is also moved from any old claims.
+        """
+        session.warn_about_other_name(project)
         for name, service in project.services.items():
             container_body(project, name, service, [])  # refuses unsupported keys before the slow steps begin
-        self.ensure_images(session, project)
+        self._ensure_images(session, project)
+        if starts:
+            move_from_pods(session.context, session.client, project)
         self._handle_orphans(session, project)
 
-    def ensure_images(self, session: Session, project: Project) -> None:
-        """Pull and build the images of the selected services."""
+    def _ensure_images(self, session: Session, project: Project) -> None:
         builds = False if self.no_build else self.build or None
         quiet_pull = self.quiet_pull or session.is_quiet
         build_flags = Build(quiet=True) if self.quiet_build else session.build_flags
@@ -133,12 +136,10 @@ class Creation:
             names = ", ".join(orphan.name for orphan in orphans)
             report_progress(f"Warning: found orphan containers ({names}); --remove-orphans removes them")
 
-    def create(self, session: Session, project: Project) -> Up:
+    def create(self, session: Session, project: Project, starts: bool = True) -> Up:
         """Create the project's images, networks, volumes and containers. Return an object that can start them."""
         check_container_names(project)
-        session.locate(project)
-        session.require_engine(SCALE_ON_PODS if self.scales else UP_ON_PODS)
-        self.prepare(session, project)
+        self.prepare(session, project, starts)
         steps = Up(session.client, project, self.timeout)
         steps.create_resources(self._may_delete)
         steps.create(self._recreates, self.renew_anon_volumes)

@@ -8,10 +8,10 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from knarr.containers.dev_projects import find_record
-from knarr.ctl.client.advice import flags_repeated, suggest
+from knarr.ctl.client.advice import flags_repeated
 from knarr.ctl.client.engine.api import Client, connect
-from knarr.ctl.docker.compose.pods.engine_names import name_with_namespace, running_projects
+from knarr.ctl.docker.compose.engine_names import name_with_namespace, running_projects
+from knarr.ctl.docker.compose.old_pods import warn_about_pods
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
@@ -19,14 +19,11 @@ from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.progress import report_progress
-lazy from knarr.ctl.docker.compose.pods.listing import list_deployed
-lazy from knarr.ctl.docker.compose.pods.lookup import all_on_pods, answered_variables, find_on_pods
+from knarr.ctl.projects.run_on import refuse_pods
 lazy from knarr.ctl.projects.compose.loader import Options, load, load_uninterpolated
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
-    from knarr.ctl.docker.compose.pods.listing import Listing
-    from knarr.ctl.docker.compose.pods.project import PodProject
 
 PROGRESS = cli.option("--progress", metavar="auto|tty|plain|quiet", help="How to show progress [auto].")
 FLAGS = (
@@ -43,11 +40,7 @@ FLAGS = (
     cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
     cli.option("--compatibility", is_flag=True, help="Join the parts of container and image names with _, not with -."),
     cli.option("--ansi", metavar="auto|never", help="Set to never to disable colored output [auto]."),
-    cli.option(
-        "--run-on",
-        type=cli.choice("pods", "engine"),
-        help="Act on the pods of 'ctl dev', or on the engine's containers [wherever the project exists].",
-    ),
+    cli.option("--run-on", type=cli.choice("pods", "engine"), hidden=True),
     PROGRESS,
     cli.Ignored("--parallel"),
 )
@@ -63,8 +56,6 @@ def _begin(context: Context, parallel: str | None, **flags: Any) -> None:
 
 compose = cli.Group(
     """Run the services of a compose.yaml on this node, with docker compose's commands.
-
-    If 'ctl dev' has deployed the project on pods, the commands act on those pods.
 
     The flags below must precede the command. See docs/run/compose.md for details.
     """,
@@ -93,16 +84,18 @@ compose = cli.Group(
 
 
 class Session:
-    """Gives a Compose command access to its project, and to the container engine or the pods of ``ctl dev``."""
+    """Gives a Compose command access to its project and to the container engine."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
         self._flags = dict(context.of_compose)
         self.has_all_resources = bool(self._flags.pop("all_resources", False))
-        self._run_on = self._flags.pop("run_on", None)
+        if self._flags.pop("run_on", None) == "pods":
+            refuse_pods(deletes=context.command_path[-1] in ("down", "rm"))
         self._follows_dev = False
-        self.pods: PodProject | None = None
-        """The project's pods, or None if the command acts on the engine. Set by ``locate`` and ``existing``."""
+        self.files: Sequence[str] = self._flags["files"]
+        self.reads_files = bool(self.files or not self._flags["project_name"])
+        """Whether commands such as ``ps`` load the project. As in Compose, ``-p`` without ``-f`` prevents that."""
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
         self._cleanup = ExitStack()
         ansi = self._flags.pop("ansi", None)
@@ -122,7 +115,7 @@ class Session:
             self._cleanup.enter_context(details_hidden())
 
     def close(self) -> None:
-        """Close the connection to the cluster, and show progress again if the session has hidden it."""
+        """Show progress again if the session has hidden it."""
         self._cleanup.close()
 
     @property
@@ -153,75 +146,21 @@ class Session:
 
         Commands that stop or delete services do not call this, so they act on that copy only if ``-p`` selects it.
         """
-        self._follows_dev = not self._run_on and "-" not in self._flags["files"]  # stdin cannot be loaded twice
+        self._follows_dev = "-" not in self.files  # stdin cannot be loaded twice
 
     def _name_on_engine(self, project: Project) -> str:
-        if self._flags["project_name"] or not self._listing or self._listing.has_workloads(project.name):
+        if self._flags["project_name"]:
             return ""
         return name_with_namespace(self.client, project.name, project.directory.resolve())
 
-    @cached_property
-    def _listing(self) -> Listing | None:
-        """The objects that ``ctl dev`` has deployed in the local cluster, or None if the cluster is unavailable."""
-        if not self._may_use_pods or not os.path.exists(self.context.layout.config):  # noqa: PTH110 - Path may raise
-            return None
-        return list_deployed(self.context, self._cleanup)
-
-    @property
-    def _may_use_pods(self) -> bool:
-        return self._run_on != "engine" and self.context.is_own_runtime(self.context.runtime_endpoint)
-
-    def all_containers(self) -> list[Container]:
-        """Return the containers of all projects, both on the engine and on pods."""
-        containers = containers_of(self.client, "") if self._run_on != "pods" else []
-        if self._listing and self._listing.objects:
-            for pods in all_on_pods(self.context, self._listing):
-                containers += pods.containers()
-        return containers
-
-    def use_answers(self) -> None:
-        """Make ``project()`` use the values that the user entered in ``ctl dev`` as defaults for variables."""
-        if self._listing and self._listing.objects:
-            files = self._flags["files"]
-            start = Path(files[0]).resolve().parent if files else Path.cwd()
-            self._flags["defaults"] = answered_variables(self._listing, [start, *start.parents])
-
-    def locate(self, project: Project | None) -> PodProject | None:
-        """Look for the project on pods, and set and return ``self.pods``. Without ``project``, search by ``-p``."""
-        name = project.name if project else self._flags["project_name"]
-        directory = project.directory.resolve() if project else None
-        if self._listing and self._listing.objects:
-            self.pods = find_on_pods(self.context, self._listing, name, directory, bool(self._run_on), self._warn)
-        elif not self._listing and self._may_use_pods:
-            self._require_no_record(name, directory)
-        if not self.pods and self._run_on == "pods":
-            fail(f"the project {name} does not exist on pods: deploy it with '{suggest('ctl dev --run-on pods')}'")
-        if not self.pods and self._listing and directory:
-            self._warn_about_other_name(name, directory)
-        return self.pods
-
-    def _require_no_record(self, name: str, directory: Path | None) -> None:
-        """Raise CtlError if the project is recorded as deployed on pods. Used when the cluster is unavailable."""
-        if find_record(self.context.layout.state_dir, name, directory):
-            fail(
-                f"'ctl dev' has deployed the project {name} on pods, but the local cluster is stopped or not selected: "
-                f"run '{suggest('ctl up')}', and check '{suggest('ctl config current-context')}'.\n"
-                "For a second copy with separate data, use 'ctl compose --run-on engine'."
-            )
-
-    def _warn_about_other_name(self, name: str, directory: Path) -> None:
+    def warn_about_other_name(self, project: Project) -> None:
         """Warn if ``ctl dev`` runs this directory on the engine under a different name, as it does with ``-n``."""
-        names = running_projects(self.client, directory)
-        if names and name not in names:
+        names = running_projects(self.client, project.directory.resolve())
+        if names and project.name not in names:
             self._warn(
                 f"'ctl dev' runs this directory as the project {min(names)}, which 'ctl compose -p {min(names)}' acts "
-                f"on. The project {name} has separate containers and data"
+                f"on. The project {project.name} has separate containers and data"
             )
-
-    def require_engine(self, advice: str) -> None:
-        """Raise CtlError if the project is on pods. ``{dev}`` in ``advice`` becomes the ``ctl dev`` command."""
-        if self.pods:
-            self.pods.refuse(advice.format(dev=self.pods.copy.dev_command))
 
     def uninterpolated(self, **options: Any) -> dict[str, Any]:
         """Return the merged files with their variables left in place. ``options`` are passed to the loader."""
@@ -231,14 +170,13 @@ class Session:
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
         """Return the project's name, the loaded project, and its containers. Raises CtlError for unknown services.
 
-        With ``-p`` but no ``-f``, no files are read and the project is None, as in Docker Compose.
+        The project is None unless ``reads_files`` is set.
         """
-        flags = self.context.of_compose
-        self.use_answers()
-        project = self.project(names) if flags["files"] or not flags["project_name"] else None
-        name = project.name if project else flags["project_name"]
-        if pods := self.locate(project):
-            return name, project, [*pods.containers(project.services | project.inactive if project else names)]
+        project = self.project(names) if self.reads_files else None
+        name = project.name if project else self.context.of_compose["project_name"]
+        if project:
+            self.warn_about_other_name(project)
+        warn_about_pods(self.context, self.client, name, project.directory.resolve() if project else None)
         containers = containers_of(self.client, name)
         if not project:
             for service in names:
@@ -255,16 +193,15 @@ class Session:
         containers = of_services(containers, names)
         return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
 
-    def running(self, service: str, index: int) -> tuple[Project | None, Container]:
-        """Return the project and a service's running replica number ``index`` (0 for the first). Raises CtlError."""
+    def running(self, service: str, index: int) -> Container:
+        """Return a service's running replica number ``index`` (0 for the first). Raises CtlError."""
         self.follow_dev()
-        project, containers = self.replicas([service])
+        _, containers = self.replicas([service])
         for container in containers:
             if container.is_up and index in (0, container.number):
-                return project, container
+                return container
         replica = f" container #{index}" if index else ""
-        remedy = f": start it with '{self.pods.copy.dev_command}', or use 'ctl compose run'" if self.pods else ""
-        fail(f'service "{service}" is not running{replica}{remedy}')
+        fail(f'service "{service}" is not running{replica}')
 
 
 def of_services(containers: Sequence[Container], names: Sequence[str]) -> list[Container]:

@@ -3,29 +3,22 @@
 import json
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
-from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.engine.container_rows import format_address, row_of
 from knarr.ctl.docker.compose.group import INDEX, SERVICES, Session, compose_command, of_services, print_lines
 from knarr.ctl.docker.prompts import parse_filters
-from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.projects.compose.labels import FILES, PROJECT
 from knarr.ctl.projects.compose.schema import Data
-from knarr.ctl.projects.engine.containers import Container
+from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.engine.logs import Logs
-from knarr.ctl.projects.names import object_name
 from knarr.formats import patterns
-lazy from knarr.ctl.docker.compose.pods.logs import PodLogs
 lazy from knarr.ctl.lib.parsing.durations import parse_since
 lazy from knarr.installation.release import VERSION
-
-if TYPE_CHECKING:
-    from knarr.ctl.docker.compose.pods.containers import PodContainer
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(
@@ -72,13 +65,8 @@ def ps(
 
 
 def _row(session: Session, container: Container, is_full: bool) -> Data:
-    if session.pods:
-        on_pods = cast("PodContainer", container)
-        health, exit_code = on_pods.health, on_pods.exit_code
-    else:
-        state = session.client.inspect_container(container.path)["State"]
-        health = checks.get("Status", "") if (checks := state.get("Health")) else ""
-        exit_code = state["ExitCode"]
+    state = session.client.inspect_container(container.path)["State"]
+    health = checks.get("Status", "") if (checks := state.get("Health")) else ""
     publishers = [
         {
             "URL": p.get("IP", ""),
@@ -93,7 +81,7 @@ def _row(session: Session, container: Container, is_full: bool) -> Data:
         "Service": container.service,
         "Project": container.labels[PROJECT],
         "Health": health,
-        "ExitCode": exit_code,
+        "ExitCode": state["ExitCode"],
         "Publishers": publishers,
     }
 
@@ -117,7 +105,7 @@ def ls(
             patterns.search(pattern, "")
     except patterns.PatternError as err:
         fail(f"--filter: the name is not a valid regular expression in Go's syntax: {err}")
-    containers = [container for container in session.all_containers() if every or container.is_up]
+    containers = [container for container in containers_of(session.client, "") if every or container.is_up]
     records = []
     names = {container.labels[PROJECT] for container in containers}
     for name in sorted(name for name in names if any(patterns.search(pattern, name) for pattern in name_filters)):
@@ -169,14 +157,10 @@ def logs(
     if index and len(names) != 1:
         fail("--index needs the name of exactly one service")
     session.follow_dev()
-    project, containers = session.replicas(names)
+    _, containers = session.replicas(names)
     containers = [container for container in containers if index in (0, container.number)]
     if index and not containers:
         fail(f'service "{names[0]}" has no container #{index}')
-    if session.pods:
-        lines = PrefixedLines(not no_log_prefix, session.has_color and not no_color)
-        PodLogs(session.pods, lines, **query).print([*(names or (project.services if project else ()))], index)
-        return
     printer = Logs(session.client, not no_log_prefix, session.has_color and not no_color, **query)
     for container in containers:
         printer.add(container)
@@ -196,15 +180,11 @@ def port(
     ),
 ) -> None:
     """Print the host address and port of a service's published port."""
-    _, container = session.running(name, index)
+    container = session.running(name, index)
     for binding in container.summary["Ports"] or ():
         if (binding["PrivatePort"], binding["Type"]) == (inside, protocol) and binding.get("PublicPort"):
             return cli.echo(format_address(binding["IP"], binding["PublicPort"]))
-    problem = f"{container.name} does not publish the port {inside}/{protocol}"
-    if session.pods:
-        command = suggest(f"ctl url service/{object_name(name)} -n {session.pods.copy.namespace}")
-        problem += f" on this host: see '{command}'"
-    fail(problem)
+    fail(f"{container.name} does not publish the port {inside}/{protocol}")
 
 
 @compose_command("version")

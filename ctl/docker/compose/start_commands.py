@@ -7,16 +7,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
+from knarr.containers.dev_projects import read_records
 from knarr.ctl.client.engine.errors import errors_about
 from knarr.ctl.client.engine.hints import misplaced_flag
 from knarr.ctl.client.engine.streams import attach, console_size, execute, removed_if_interrupted
 from knarr.ctl.docker.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
 from knarr.ctl.docker.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
+from knarr.ctl.docker.compose.old_pods import find_unmoved
 from knarr.ctl.docker.flags import parse_env
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.projects.compose.merge import merge
@@ -30,10 +31,6 @@ from knarr.ctl.projects.engine.containers import (
 )
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress, warn
-lazy from knarr.ctl.docker.compose.pods.containers import PodContainer
-lazy from knarr.ctl.docker.compose.pods.one_off import run_once
-lazy from knarr.ctl.docker.compose.pods.processes import Process, run_in_pod
-lazy from knarr.ctl.docker.compose.pods.services import start_existing
 
 _RUN_FLAGS = {"volumes": "--volume", "ports": "--publish", "entrypoint": "--entrypoint"}
 """Maps service keys to the ``ctl compose run`` flags that set them, for use in error messages."""
@@ -53,7 +50,7 @@ PROCESS_OPTIONS = cli.options(
 def create(session: Session, **flags: Any) -> None:
     """Create the services' containers without starting them."""
     creation = Creation(**flags)
-    creation.create(session, creation.select(session))
+    creation.create(session, creation.select(session), starts=False)
 
 
 @compose_command("scale")
@@ -77,10 +74,8 @@ def scale(
 @WAITING
 def start(session: Session, names: Sequence[str], wait: bool, wait_timeout: int) -> None:
     """Start the existing containers of the services, and of those that they depend on."""
+    _replace_pods(session, names)
     _, project, containers = session.existing(names)
-    if session.pods:
-        start_existing(session.pods, project, names, wait, wait_timeout)
-        return
     replicas = [container for container in containers if not container.is_one_off]
     project = project.choose(names) if project else _project_of(replicas, names)
     if not project or (not replicas and any(map(replicas_of, project.services.values()))):
@@ -105,16 +100,21 @@ def restart(
     no_deps: bool = cli.option("--no-deps", help="Do not restart dependent services."),
 ) -> None:
     """Restart the services' containers, and dependents with 'restart: true'. Only 'up' applies changed files."""
+    _replace_pods(session, names)
     _, project, containers = session.existing(names)
-    if session.pods:
-        warn_ignored("on pods", {"--timeout": timeout is not None})
-        session.pods.require_no_containers(session.pods.deployments(project, names), starts_again=True)
-        start_existing(session.pods, project, names, wait=False, timeout_s=0)
-    elif project := project or _project_of(containers):
+    if project := project or _project_of(containers):
         selected = {*names}
         while not no_deps and (dependents := {*project.restarted_with(selected)} - selected):
             selected |= dependents
         Up(session.client, project.choose(selected, with_dependencies=False), timeout).restart()
+
+
+def _replace_pods(session: Session, names: Sequence[str]) -> None:
+    """If the project is still on pods, move its data, and create the containers that replace the pods."""
+    if read_records(session.context.layout.state_dir) and session.reads_files and "-" not in session.files:
+        project = session.project(names)
+        if find_unmoved(session.context, session.client, project.name, project.directory.resolve()):
+            Creation(names).create(session, project.choose(names))
 
 
 def _project_of(containers: Sequence[Container], names: Sequence[str] = ()) -> Project | None:
@@ -161,11 +161,6 @@ def run(
     for mount in service["volumes"]:
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
-    if pods := session.locate(project):
-        warn_ignored("on pods", {"--use-aliases": flags["use_aliases"], "--remove-orphans": flags["remove_orphans"]})
-        warn_ignored("with --detach on pods", {"--rm": flags["rm"] and flags["detach"]})
-        ensure_images = partial(creation.ensure_images, session)
-        return run_once(pods, project, name, service, flags["own"] or "", flags["detach"], ensure_images)
     creation.prepare(session, project)
     Up(session.client, project).create_resources(untouched=[name])
     others = [other for other in project.services if other != name]
@@ -248,19 +243,7 @@ def exec_(
     \b
         ctl compose exec db psql -U postgres
     """
-    project, container = session.running(name, index)
-    if session.pods:
-        process = Process(
-            command,
-            tty=_has_terminal(flags),
-            stdin=flags["interactive"],
-            user=flags["user"] or "",
-            directory=flags["workdir"] or "",
-            variables=parse_env(flags["variables"], ()),
-            is_privileged=flags["privileged"],
-            is_detached=flags["detach"],
-        )
-        return run_in_pod(session.context, cast(PodContainer, container).pod, process, project, name)
+    container = session.running(name, index)
     config = {"Cmd": command, "Tty": _has_terminal(flags), "AttachStdin": flags["interactive"]}
     config |= {"Env": parse_env(flags["variables"], ()), "Privileged": flags["privileged"]}
     config |= {"User": flags["user"] or "", "WorkingDir": flags["workdir"] or ""}

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from knarr.ctl.docker.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
 from knarr.ctl.docker.prompts import confirm
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.compose.labels import PROJECT
 from knarr.ctl.projects.compose.model import (
     ResourceKind,
@@ -19,9 +18,8 @@ from knarr.ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
+from knarr.ctl.projects.markers import MOVED_CLAIM
 from knarr.ctl.projects.progress import report_detail, report_progress
-
-PAUSE_ON_PODS = "Pods cannot be paused: use 'ctl compose rm --stop' and 'ctl compose start'"
 
 
 @compose_command("down")
@@ -48,12 +46,6 @@ def down(
         ctl compose -p shop down --volumes
     """
     name, project, containers = session.existing(names)
-    if session.pods:
-        warn_ignored("on pods", {"--timeout": timeout is not None})
-        if rmi:
-            session.pods.refuse("To delete its pods, omit --rmi. Then remove images with 'ctl image rm'")
-        session.pods.down(project, names, volumes, remove_orphans)
-        return
     client = session.client
     services = names or (project.services if project else {container.service for container in containers})
     selected = [c for c in containers if c.service in services and (remove_orphans or not c.is_one_off)]
@@ -72,8 +64,10 @@ def down(
             remove_resource(client, "network", network["Name"])
     # Without the files, it is not known which volumes belong to the named services, so all are kept.
     if volumes and (project or not names):
+        mounted = {mount.get("Name") for container in selected for mount in container.summary["Mounts"] or ()}
         for volume in client.list_volumes(filters=filters):
-            if _is_owned(project, "volumes", volume["Name"]):
+            is_moved = MOVED_CLAIM in volume["Labels"] and (not names or volume["Name"] in mounted)
+            if is_moved or _is_owned(project, "volumes", volume["Name"]):
                 remove_resource(client, "volume", volume["Name"])
     separator = project.separator if project else "-"
     images = {key: project.image_of(key) for key in project.services} if project else {}
@@ -97,10 +91,6 @@ def _is_owned(project: Project | None, kind: ResourceKind, name: str) -> bool:
 def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
     """Stop the services' containers without removing them."""
     project, containers = session.replicas(names)
-    if session.pods:
-        warn_ignored("on pods", {"--timeout": timeout is not None})
-        session.pods.require_no_containers(session.pods.deployments(project, names), starts_again=False)
-        return
     run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
 
 
@@ -116,7 +106,6 @@ def kill(
 ) -> None:
     """Send a signal to the services' containers, including one-off containers."""
     _, project, containers = session.existing(names)
-    session.require_engine("Use 'ctl compose rm --stop', or signal it with 'ctl compose exec SERVICE kill -SIGNAL 1'")
     for container in of_services(containers, names):
         if container.is_up and (remove_orphans or not project or container.service in project.services):
             session.client.post(f"{container.path}/kill", signal=signal)
@@ -134,15 +123,6 @@ def rm(
 ) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
-    if volumes:
-        session.require_engine("Omit --volumes, or delete a service's data with '{dev} --reset SERVICE'")
-    if pods := session.pods:
-        deployments = pods.deployments(project, names)
-        deployments = deployments if stops else pods.exited(deployments)
-        listed = ", ".join(deployment.metadata.name for deployment in deployments)
-        if deployments and (force or confirm(f"This will remove the pods of {listed}.")):
-            pods.remove_pods(deployments)
-        return
     containers = [container for container in containers if stops or not container.is_up]
     if containers and (force or confirm(f"This will remove {', '.join(container.name for container in containers)}.")):
         run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))
@@ -159,7 +139,6 @@ def pause(session: Session, names: Sequence[str]) -> None:
         ctl compose pause db
     """
     _, containers = session.replicas(names)
-    session.require_engine(PAUSE_ON_PODS)
     for container in containers:
         if container.summary["State"] == "running":
             session.client.post(f"{container.path}/pause")
@@ -175,7 +154,6 @@ def unpause(session: Session, names: Sequence[str]) -> None:
         ctl compose unpause db
     """
     _, containers = session.replicas(names)
-    session.require_engine(PAUSE_ON_PODS)
     for container in containers:
         if container.summary["State"] == "paused":
             session.client.post(f"{container.path}/unpause")

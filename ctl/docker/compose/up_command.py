@@ -86,7 +86,7 @@ def up(
     for name in filter(None, (exit_code_from, *attach)):
         if name not in project.services:
             fail(f"{'--attach' if name in attach else '--exit-code-from'} {name}: no such service is started")
-    steps = creation.create(session, project)
+    steps = creation.create(session, project, starts=not no_start)
     steps.wait_timeout = wait_timeout
     if no_start:
         return 0

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from knarr.ctl.docker.compose.creation import UP_ON_PODS
 from knarr.ctl.docker.compose.group import SERVICES, Session, compose_command
+from knarr.ctl.docker.compose.old_pods import move_from_pods
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.compose.project import Project
@@ -42,21 +42,20 @@ def watch_target(
     session: Session, load: Callable[[set[Path]], Project], logs: Logs, timeout: int | None = None
 ) -> Containers:
     """Return the object that applies file changes to the containers. Raises CtlError if watching is impossible."""
-    if "-" in session.context.of_compose["files"]:
+    if "-" in session.files:
         fail("a Compose file on stdin cannot be watched: specify a file with -f")
 
-    session.use_answers()
-    is_located = False
+    is_prepared = False
 
     def load_watched(sources: set[Path]) -> Project:
-        nonlocal is_located
+        nonlocal is_prepared
         project = load(sources)
-        if not is_located:
-            session.locate(project)
-            session.require_engine(UP_ON_PODS)
-            is_located = True
         if not any("build" in service or service.get("develop") for service in project.services.values()):
             fail("there is nothing to watch: no selected service has a build section or develop.watch rules")
+        if not is_prepared:
+            session.warn_about_other_name(project)
+            move_from_pods(session.context, session.client, project)
+            is_prepared = True
         return project
 
     return Containers(session.context, session.client, load_watched, logs, timeout)

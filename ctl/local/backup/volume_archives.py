@@ -1,4 +1,4 @@
-"""Packs and unpacks volumes: ``python -m knarr.ctl.local.backup.volume_archives pack|unpack STATE_DIR``.
+"""Packs, unpacks and copies volumes: ``python -m knarr.ctl.local.backup.volume_archives VERB STATE_DIR``.
 
 The input is a JSON object that maps directories to archives. Without root, this runs as a separate process, because it
 must enter the cluster's user namespace to access the containers' files, and cannot leave that namespace again.
@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.backup import volume_copies
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.state.isolation import current_isolation, helper_environment, last_isolation
 from knarr.ctl.local.state.layout import Layout
@@ -29,6 +30,10 @@ from knarr.trees.unpack import Unpacker
 
 PACK = "pack"
 UNPACK = "unpack"
+COPY = "copy"
+"""The verb that copies each directory to another directory, instead of to an archive."""
+FIND_FILLED = "read"
+"""The verb that returns the directories that are not empty, instead of warnings."""
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
 _PERMISSIONS = ("system.posix_acl_", owner_records.XATTR)
@@ -71,6 +76,10 @@ def _transfer(verb: str, files: Mapping[Path, Path]) -> list[str]:
         try:
             if verb == PACK:
                 _pack(directory, file)
+            elif verb == COPY:
+                volume_copies.copy(directory, file, _KEEP)
+            elif verb == FIND_FILLED:
+                warnings += [str(directory)] if volume_copies.has_files(directory) else []
             elif lost := _unpack(directory, file):
                 warnings.append(
                     f"files of {', '.join(f'{uid}:{gid}' for uid, gid in lost)} in the volume {directory.name} now "

@@ -3,7 +3,7 @@
 import re
 import stat
 from base64 import b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from copy import deepcopy
 from ipaddress import ip_address
 from itertools import combinations
@@ -19,7 +19,6 @@ from knarr.control.api.serialization.decode import DecodeError, from_json
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.validation import validate
 from knarr.control.commands.yaml_output import is_plain
-from knarr.ctl.client.urls.published import LOCAL_SUFFIX as LOCAL_SUFFIX
 from knarr.ctl.client.urls.published import is_public, service_name, service_port_name
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.gpus import gpu_limits
@@ -47,13 +46,6 @@ SEEDER_SUFFIX = "-volumes"
 """The name suffix of the init container that copies an image's files into empty volumes."""
 HOOK_SUFFIX = re.compile(r"-pre-start-\d+$")
 """Matches the name suffix of an init container that runs a ``pre_start`` hook."""
-SEED = """\
-n=0
-for source; do
-  volume=/.volumes/$n n=$((n + 1))
-  [ ! -d "$source" ] || [ -n "$(ls -A $volume)" ] || cp -a "$source/." $volume || exit
-done
-"""
 _HOST_PATH_TYPES = {
     stat.S_IFDIR: "Directory",
     stat.S_IFREG: "File",
@@ -108,7 +100,7 @@ class Conversion:
             self._add_hostname(name, service)
         for section in RESOURCES:
             for key, resource in project.used(section).items():
-                self._note_omitted(f"{section[:-1]} {key}", *self._unsupported(section, resource))
+                self._note_omitted(f"{section[:-1]} {key}", *CONVERT.unsupported(section, resource))
         for (kind, name), manifest in self.objects.items():
             if errors := validation_errors(manifest):
                 fail(f"a cluster would reject the {kind} {name}: {errors}. Change that value in the Compose file")
@@ -120,35 +112,16 @@ class Conversion:
 
     def _add_service(self, name: str, service: Service) -> None:
         """Convert one Compose service, and add the resulting Kubernetes objects to ``self.objects``."""
-        omitted = self._unsupported("services", service)
+        omitted = CONVERT.unsupported("services", service)
         if is_declared_one_shot(service):
             omitted = [key for key in omitted if not key.startswith(("restart", "deploy.restart_policy"))]
-            self._note_unless_local(
-                f"{name}: it becomes a Job because of its restart policy, and is retried if it fails"
-            )
+            self.notes.append(f"{name}: it becomes a Job because of its restart policy, and is retried if it fails")
         self._note_omitted(name, *omitted)
         self._workload(name, service)
         self._services(name, service)
         policy = network_policy(self._project, name, object_name) or separation_policy(self._project, name, object_name)
         if policy:
             self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
-
-    def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
-        """Return the keys of a service or resource that cannot be converted to Kubernetes."""
-        return CONVERT.unsupported(section, item)
-
-    def _note_unless_local(self, text: str) -> None:
-        """Add a conversion warning that does not apply when ``ctl dev`` runs the project locally."""
-        self.notes.append(text)
-
-    def _may_mount(self, path: Path) -> bool:
-        """Return whether a host path may be mounted into a pod."""
-        # If the node has no Docker socket, the kubelet would create a directory in its place.
-        return path.name != DOCKER_SOCKET
-
-    def _may_copy(self, mount: Mount) -> bool:
-        """Return whether a bind-mounted project file may be copied into a ConfigMap."""
-        return True
 
     def _add(self, api_version: str, kind: str, key: str, **fields: object) -> str:
         """Add an object, and return its name."""
@@ -173,11 +146,9 @@ class Conversion:
 
     def _workload(self, name: str, service: Service) -> None:
         if "build" in service:
-            self._note_unless_local(f"{name}: 'ctl compose build' builds the image {self._project.image_of(name)}")
+            self.notes.append(f"{name}: 'ctl compose build' builds the image {self._project.image_of(name)}")
         if dependencies := service.get("depends_on"):
-            self._note_unless_local(
-                f"{name}: it does not wait for {', '.join(dependencies)}, and is restarted if it fails"
-            )
+            self.notes.append(f"{name}: it does not wait for {', '.join(dependencies)}, and is restarted if it fails")
         volumes, mounts = self._volumes(name, service)
         hosts = [text.split("=", 1) for text in service.get("extra_hosts", ())]
         aliases = []
@@ -192,7 +163,7 @@ class Conversion:
         sysctls = [{"name": key, "value": value} for key, value in safe.items()]
         container = self._container(name, service) | _non_empty(volumeMounts=mounts)
         pod = _non_empty(
-            initContainers=_volume_seeders(container, volumes) + self._hooks(name, service, mounts),
+            initContainers=self._hooks(name, service, mounts),
             containers=[container],
             volumes=volumes,
             hostname=service.get("hostname") and object_name(service["hostname"]),
@@ -239,13 +210,13 @@ class Conversion:
 
     def _container(self, name: str, service: Service) -> Document:
         command, arguments = (
-            [*map(_escape_dollars, words or ())] for words in (service.get("entrypoint"), service.get("command"))
+            [*map(escape_dollars, words or ())] for words in (service.get("entrypoint"), service.get("command"))
         )
         if service.get("entrypoint") == []:
             command, arguments = arguments, []
         variables = self._filter_valid(name, "variable", service.get("environment", {}), _VARIABLE.fullmatch).items()
         if unset := [key for key, value in variables if value is None]:
-            self._note_unless_local(f"{name}: variables without a value keep that of the image: {', '.join(unset)}")
+            self.notes.append(f"{name}: variables without a value keep that of the image: {', '.join(unset)}")
         user, _, group = re.sub(r"\broot\b", "0", service.get("user", "")).partition(":")
         if not re.fullmatch(r"\d*", user + group):
             fail(
@@ -274,7 +245,7 @@ class Conversion:
             command=command,
             args=arguments,
             workingDir=service.get("working_dir"),
-            env=[{"name": key, "value": _escape_dollars(value)} for key, value in variables if value is not None],
+            env=[{"name": key, "value": escape_dollars(value)} for key, value in variables if value is not None],
             stdin=service.get("stdin_open"),
             tty=service.get("tty"),
             readinessProbe=_probe(service.get("healthcheck", {})),
@@ -310,11 +281,10 @@ class Conversion:
                 mount(target, target, empty, readOnly=volume.get("read_only"))
             elif volume["type"] != "bind":
                 self._note_omitted(name, f"the mount of type {volume['type']} at {target}")
-            elif not self._may_mount(path):
+            elif path.name == DOCKER_SOCKET:  # if the node has none, the kubelet would create a directory in its place
                 self._note_omitted(name, f"the Docker socket {source}")
             elif (
-                self._may_copy(volume)
-                and path.is_relative_to(self._project.directory)
+                path.is_relative_to(self._project.directory)
                 and path.is_file()
                 and path.stat().st_size <= FILE_BYTES_MAX
             ):
@@ -325,7 +295,7 @@ class Conversion:
                 config_map = {"name": self._file("ConfigMap", key, read_file(path)), **mode}
                 mount(path.name, target, {"configMap": config_map}, subPath="content")
             else:
-                self._note_unless_local(f"{name}: {source} is mounted from the node that runs the pod")
+                self.notes.append(f"{name}: {source} is mounted from the node that runs the pod")
                 mount(target, target, {"hostPath": _host_path(volume)}, readOnly=volume.get("read_only"))
         for target, _, text in (entry.partition(":") for entry in service.get("tmpfs", ())):
             size, is_readonly = self._tmpfs_options(name, target, text)
@@ -400,7 +370,7 @@ class Conversion:
                 **_non_empty(appProtocol=port.get("app_protocol")),
             }
             if not is_public(port):  # a load balancer would also open a node port, which other hosts reach
-                self._note_unless_local(
+                self.notes.append(
                     f"{name}: port {number} was for {port['host_ip']} only, so it gets a cluster IP: "
                     f"see 'ctl url service/{service_name(object_name(name), False)}'"
                 )
@@ -411,7 +381,7 @@ class Conversion:
 
     def _add_alias(self, name: str, service: Service, alias: str) -> None:
         headless: Document = {"clusterIP": "None", "selector": {"app": object_name(name)}}
-        if has_probe(service):  # as in Compose, its name resolves before it is healthy
+        if _probe(service.get("healthcheck", {})):  # as in Compose, its name resolves before it is healthy
             headless["publishNotReadyAddresses"] = True
         if self._add("v1", "Service", alias, spec=headless) != alias.lower():
             self.notes.append(f"{name}: other pods must call it {object_name(alias)} instead of {alias}")
@@ -439,11 +409,6 @@ def claim_spec() -> Document:
     return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
 
 
-def has_probe(service: Service) -> bool:
-    """Whether the pods of a service get a readiness probe."""
-    return bool(_probe(service.get("healthcheck", {})))
-
-
 def _host_path(mount: Mount) -> Document:
     """Return the hostPath of a bind mount. It has a type only if the node must not create a missing path."""
     source = mount["source"]
@@ -454,38 +419,6 @@ def _host_path(mount: Mount) -> Document:
     except OSError:
         kind = stat.S_IFDIR
     return {"path": source, **_non_empty(type=_HOST_PATH_TYPES.get(kind))}
-
-
-def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:
-    """Return an init container, if needed, that copies the image's files into volumes inside a bind mount.
-
-    Callers replace it with an annotation, which needs no shell. It remains only in a pod of knarr 0.2, which would lose
-    its anonymous volumes if its template changed.
-    """
-    kinds = {volume["name"]: volume.keys() for volume in volumes if "medium" not in volume.get("emptyDir", ())}
-    mounts = [(mount, kinds.get(mount["name"], ())) for mount in container.get("volumeMounts", ())]
-    binds = [mount["mountPath"] for mount, kind in mounts if "hostPath" in kind]
-    nested = [
-        mount
-        for mount, kind in mounts
-        if {"emptyDir", "persistentVolumeClaim"} & {*kind} and any(map(Path(mount["mountPath"]).is_relative_to, binds))
-    ]
-    return [volume_seeder(container, nested)] if nested else []
-
-
-def volume_seeder(container: Document, mounts: list[Document], script: str = SEED) -> Document:
-    """Return an init container that copies the image's files into those of ``mounts`` that are empty."""
-    return {
-        "name": container["name"][:50] + SEEDER_SUFFIX,
-        "image": container["image"],
-        "imagePullPolicy": container["imagePullPolicy"],
-        "command": [*map(_escape_dollars, ["sh", "-c", script, "sh", *(mount["mountPath"] for mount in mounts)])],
-        "securityContext": {"runAsUser": 0},
-        "volumeMounts": [
-            {"name": mount["name"], "mountPath": f"/.volumes/{number}", **_non_empty(subPath=mount.get("subPath"))}
-            for number, mount in enumerate(mounts)
-        ],
-    }
 
 
 def _non_empty(**fields: object) -> Document:
@@ -518,7 +451,7 @@ def validation_errors(manifest: Document) -> str:
     return "; ".join(f"{cause.field}: {cause.message}" for cause in validate(decoded))
 
 
-def _escape_dollars(text: str) -> str:
+def escape_dollars(text: str) -> str:
     """Escape the dollar signs that the kubelet would expand."""
     return re.sub(r"\$(?=[$(])", "$$", text)
 
@@ -538,7 +471,7 @@ def _probe(health: Healthcheck) -> Document:
     kind, *words = health.get("test") or ["NONE"]
     if kind == "NONE" or not words or health.get("disable"):
         return {}
-    words = [_escape_dollars(word) for word in words]
+    words = [escape_dollars(word) for word in words]
     return _non_empty(
         exec={"command": ["/bin/sh", "-c", " ".join(words)] if kind == "CMD-SHELL" else words},
         periodSeconds=_seconds(health.get("interval", "0")),

@@ -10,14 +10,11 @@ from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
 
 
-def peers_annotation(
-    project: Project, name: str, image_of: Callable[[str], str], user_of: Callable[[str], str] | None = None
-) -> str:
+def peers_annotation(project: Project, name: str, image_of: Callable[[str], str]) -> str:
     """Return an annotation that lists the services whose user ID mapping ``name`` must share, or "".
 
     These services bind-mount the user's files and are connected to ``name`` by shared volumes. Unselected services are
-    included, because they may start later. ``image_of`` returns a service's image. ``user_of`` returns that image's
-    user, in case the runtime cannot look it up.
+    included, because they may start later. ``image_of`` returns a service's image.
     """
     if os.getuid() == 0:
         return ""
@@ -27,7 +24,7 @@ def peers_annotation(
     peers = []
     for other in sorted(reached):
         if _needs_mapping(services[other]):
-            user = services[other].get("user") or (user_of(other) if user_of else "")
+            user = services[other].get("user") or ""
             peers.append(Member(other, image_of(other), user, sources=None))
     return Sharing(peers=peers).encode() if peers else ""
 

@@ -186,24 +186,6 @@ CONVERT = Support(
     },
 )
 
-DEV = Support(
-    implemented=CONVERT.implemented,
-    no_action={
-        "services": _join(
-            CONVERT.no_action["services"],
-            "restart=always|unless-stopped|on-failure logging healthcheck.start_interval init=false",
-            "ports.name ports.mode=ingress|host volumes.volume.labels cpu_shares oom_score_adj mem_swappiness",
-            _nested_keys("deploy", "mode labels placement update_config rollback_config endpoint_mode"),  # for Swarm
-            _nested_keys("deploy.restart_policy", "condition=any|on-failure delay window"),
-        ),
-        "networks": _join(CONVERT.no_action["networks"], "labels external=false enable_ipv6=false"),
-        "volumes": _join(CONVERT.no_action["volumes"], "labels"),
-        "secrets": "labels",
-        "configs": "labels",
-    },
-)
-"""The Compose keys supported by ``ctl dev`` on pods, including keys that can be dropped without visible effect."""
-
 
 def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:
     """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""

@@ -67,12 +67,11 @@ def plan_changes(
     ``services`` would be affected.
     """
     changes: list[Change] = []
-    for section, body_of in _BODIES.items():
+    for section in _BODIES:
         kind = section[:-1]
         for key, resource in project.used(section).items():
             name = resource["name"]
-            body = body_of(project, key)
-            body["Labels"][SETTINGS_HASH] = sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()
+            body = labeled_body(project, section, key)
             existing = find(client.inspect_resource, f"/{kind}s/{name}")
             if not existing or existing["Name"] != name:  # a network also matches by ID prefix
                 if resource.get("external"):
@@ -83,6 +82,13 @@ def plan_changes(
                 users = _find_users(client, project, services, section, key)
                 changes.append(Change(kind, body, exists=True, users=users))
     return changes
+
+
+def labeled_body(project: Project, section: ResourceKind, key: str) -> Data:
+    """Return the request that creates a network or volume, with the hash of its settings."""
+    body = _BODIES[section](project, key)
+    body["Labels"][SETTINGS_HASH] = sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()
+    return body
 
 
 def apply_change(

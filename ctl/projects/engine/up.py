@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from knarr.containers import id_sharing
@@ -31,7 +32,9 @@ from knarr.ctl.projects.engine.containers import (
     run_in_reverse_order,
     stop_container,
 )
+from knarr.ctl.projects.engine.images import find
 from knarr.ctl.projects.engine.resources import apply_change, plan_changes
+from knarr.ctl.projects.names import anonymous_claim, moved_volume
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.trees.entry import Entry
 from knarr.trees.pack import pack
@@ -146,14 +149,33 @@ class Up:
         for old in (container for container in existing[:desired] if container in outdated):
             container_name, body = self._replica(name, old.number)
             if not renews_volumes:
-                declared = self._image(name)["Config"].get("Volumes") or ()
-                body["HostConfig"]["Mounts"] = _with_volumes_of(old, body, declared)
+                volumes = {mount["Destination"]: mount.get("Name", "") for mount in old.summary["Mounts"]}
+                self._reuse_volumes(name, body, volumes.get)
             self._replace(old, container_name, service, body)
         for number in range(last + 1, last + 1 + desired - len(existing)):
             container_name, body = self._replica(name, number)
+            if number == 1 and not renews_volumes:
+                self._reuse_volumes(name, body, partial(self._find_moved_volume, name))
             self.create_container(container_name, service, body)
             report_detail(f"Container {container_name} Created")
         warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
+
+    def _reuse_volumes(self, name: str, body: Data, find_volume: Callable[[str], str | None]) -> None:
+        """Give a new container existing anonymous volumes. ``find_volume`` returns the volume for a path, if any."""
+        host = body["HostConfig"]
+        declared = self._image(name)["Config"].get("Volumes") or ()
+        mounts = {mount["Target"]: mount for mount in host["Mounts"]}
+        taken = {*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])}
+        for target in sorted({*mounts, *(posixpath.normpath(posixpath.join("/", path)) for path in declared)} - taken):
+            mount = mounts.get(target, {"Type": "volume", "Target": target})
+            if mount["Type"] == "volume" and not mount.get("Source") and (volume := find_volume(target)):
+                mounts[target] = {**mount, "Source": volume}
+        host["Mounts"] = list(mounts.values())
+
+    def _find_moved_volume(self, name: str, path: str) -> str | None:
+        """Return the volume with the data that a service had at ``path`` when it ran on pods, if there is one."""
+        volume = moved_volume(self._project.name, anonymous_claim(name, path))
+        return volume if find(self._client.inspect_resource, f"/volumes/{volume}") else None
 
     def _replica(self, name: str, number: int) -> tuple[str, Data]:
         """Return the container name and create request for one replica of a service."""
@@ -404,20 +426,3 @@ class Up:
         """The id of a service's first container."""
         containers = self._containers(name) or fail(f'service "{name}" has no container to share with: start it first')
         return str(containers[0].id)
-
-
-def _with_volumes_of(old: Container, body: Data, declared: Collection[str]) -> list[Data]:
-    """Return the mounts for a replacement container, reusing the old container's anonymous volumes.
-
-    ``declared`` lists the paths of the image's VOLUME instructions.
-    """
-    host = body["HostConfig"]
-    mounts = {mount["Target"]: mount for mount in host["Mounts"]}
-    taken = {*host["Tmpfs"], *(bind.split(":")[-2] for bind in host["Binds"])}
-    targets = {*mounts, *(posixpath.normpath(posixpath.join("/", path)) for path in declared)} - taken
-    for old_mount in old.summary["Mounts"]:
-        target = old_mount["Destination"]
-        mount = mounts.get(target, {"Type": "volume", "Target": target})
-        if target in targets and mount["Type"] == "volume" and not mount.get("Source") and old_mount.get("Name"):
-            mounts[target] = {**mount, "Source": old_mount["Name"]}
-    return list(mounts.values())

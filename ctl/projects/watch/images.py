@@ -26,6 +26,7 @@ from knarr.ctl.lib.errors import CtlError, RpcErrorTranslator, fail
 from knarr.rpc.blocking_client import CallFailed, run_blocking
 
 if TYPE_CHECKING:
+    from knarr.control.api.serialization.documents import Document
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 ID_LENGTH = 12
@@ -159,6 +160,12 @@ def inspect_image(endpoint: str, name: str) -> pb.InspectResponse | None:
             return None
         raise
     return response
+
+
+def image_config(endpoint: str, name: str) -> Document:
+    """Return an image's OCI configuration, or an empty dict if the image is missing."""
+    response = inspect_image(endpoint, name)
+    return json.loads(response.config) if response else {}
 
 
 def _address(owner: str) -> str:

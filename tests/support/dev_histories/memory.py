@@ -24,7 +24,6 @@ from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import Key, key_of
 from knarr.ctl.dev.reset.command import _find_workload, reset
 from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
-from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.deployer import admit
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
@@ -34,6 +33,7 @@ from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.insight.undo import revert
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.origin import Origin, project_id
 from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Secret
@@ -216,4 +216,4 @@ class MemoryDriver:
         await applier.recover(plan.application.documents, documents)
         applier.kept = {key for key in documents if is_broken and key.kind not in ("Job", CLAIM)}
         ready = [document for key, document in documents.items() if key not in applier.kept]
-        await applier.apply(ready, plan.application.is_converted, True)
+        await applier.apply(ready, plan.application.is_compose, True)

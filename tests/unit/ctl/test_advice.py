@@ -17,11 +17,11 @@ from knarr.ctl.client.target_flags import flags_read_by
 from knarr.ctl.dev.plan.needs import Need, format_remedy
 from knarr.ctl.dev.project.documents import Key
 from knarr.ctl.dev.project.questions import format_command
-from knarr.ctl.dev.targets.origin import Origin
-from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_take_over
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
+from knarr.ctl.projects.origin import Origin
+from knarr.ctl.projects.ownership import Mark, format_apart, format_take_over
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 INSIGHT = Path(__file__).resolve().parents[3] / "control/insight"

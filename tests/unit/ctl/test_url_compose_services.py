@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from knarr.containers.dev_projects import PROJECT_LABEL
-from knarr.ctl.dev.targets.origin import ORIGIN, project_id
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import Container
+from knarr.ctl.projects.origin import ORIGIN, project_id
 from knarr.ctl.url.compose_services import select_container
 from knarr.protos.k8s.core_v1_pb2 import Service
 

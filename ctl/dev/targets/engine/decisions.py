@@ -10,12 +10,11 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 
 from knarr.ctl.dev.project.documents import PROJECT
-from knarr.ctl.dev.targets.origin import ORIGIN
-from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.projects.compose.labels import IMAGE
+from knarr.ctl.projects.markers import MOUNT
+from knarr.ctl.projects.origin import ORIGIN
+from knarr.ctl.projects.ownership import Mark
 
-MOUNT = "knarr.dev/mount"
-"""The label that records where an anonymous volume is mounted, as ``SERVICE:PATH``."""
 RUN = "knarr.dev/run"
 """The label that holds a random ID for each run of ``ctl dev``."""
 TRANSFER = "knarr.dev/transfer"

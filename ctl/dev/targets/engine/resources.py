@@ -16,13 +16,10 @@ from typing import TYPE_CHECKING, NoReturn
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.client.engine.errors import DaemonError
-from knarr.ctl.dev.plan.placement import Presence
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.engine import decisions
-from knarr.ctl.dev.targets.engine.decisions import MOUNT, RUN, TRANSFER, Labels
+from knarr.ctl.dev.targets.engine.decisions import RUN, TRANSFER, Labels
 from knarr.ctl.dev.targets.mounts import DEPENDENCY_DIRECTORIES
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
-from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.build_order import full_name
@@ -40,6 +37,9 @@ from knarr.ctl.projects.engine.containers import (
 )
 from knarr.ctl.projects.engine.images import find
 from knarr.ctl.projects.engine.up import Up
+from knarr.ctl.projects.markers import MOUNT
+from knarr.ctl.projects.origin import ORIGIN, Origin, project_id
+from knarr.ctl.projects.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.images import Image
 
@@ -116,17 +116,6 @@ class Resources:
             return project.name
         # The engine has no namespaces, so only the name keeps the copies of a project apart.
         return f"{project.name}-{self._origin.namespace}"
-
-    def presence(self, project: Project) -> Presence:
-        """Return how much of the project already exists on the engine."""
-        if self.containers():
-            return Presence.DEPLOYED
-        composed = self.composed(project)
-        if any(container.is_up for container in composed):
-            return Presence.COMPOSE_RUNNING
-        if self._volumes():
-            return Presence.DATA
-        return Presence.COMPOSE_STOPPED if composed else Presence.NOTHING
 
     def check(self, project: Project) -> list[str]:
         """Check for name conflicts with other projects and for missing external resources.

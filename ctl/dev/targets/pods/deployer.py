@@ -6,10 +6,8 @@ A workload whose image is not built yet is left unchanged, so that one failed bu
 from collections.abc import Collection, Sequence
 from copy import deepcopy
 
-from knarr.containers.dev_projects import Record, read_records, write_record
 from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.progress import WAITING
-from knarr.ctl.client.context import Context
 from knarr.ctl.dev.plan.exposure import add_local_aliases
 from knarr.ctl.dev.plan.plan import Plan, Request
 from knarr.ctl.dev.project.application import Application
@@ -24,7 +22,6 @@ from knarr.ctl.dev.project.documents import (
     template_of,
 )
 from knarr.ctl.dev.project.selection import providers, selects
-from knarr.ctl.dev.targets.pods.compose.deployment import WAITING_FOR_BUILD, ComposeDeployment
 from knarr.ctl.dev.targets.pods.helm.ownership import check_release
 from knarr.ctl.dev.targets.pods.helm.releases import Progress, Releases
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
@@ -37,6 +34,8 @@ from knarr.ctl.dev.targets.pods.versions import Versions
 from knarr.ctl.projects.watch.images import Images
 from knarr.rpc.blocking_client import run_blocking
 
+WAITING_FOR_BUILD = "waiting for a build"
+
 
 class Deployer:
     """Deploys an application's manifests and Helm releases. The methods raise CtlError and ApiError.
@@ -44,14 +43,11 @@ class Deployer:
     Call ``prepare`` to set the plan, and then ``apply`` whenever an image changes.
     """
 
-    def __init__(self, context: Context, objects: Objects, pods: Pods, images: Images, versions: Versions) -> None:
+    def __init__(self, objects: Objects, pods: Pods, images: Images, versions: Versions) -> None:
         self._project = objects.project
-        self._origin = objects.origin
-        self._state_dir = context.layout.state_dir
         self._images = images
         self._versions = versions
         self._applier = Applier(objects)
-        self._compose = ComposeDeployment(context, objects.client, pods.of_revision, objects.project)
         self.releases = Releases(objects.client, objects, pods, self._prepare_release)
         self.plan: Plan | None = None
         self.applied: Progress | None = None
@@ -74,7 +70,7 @@ class Deployer:
         return Progress(
             workloads=applied.workloads + released.workloads,
             documents=applied.documents + released.documents,
-            waiting=applied.waiting | released.waiting,
+            waiting=released.waiting,
         )
 
     def prepare(self, plan: Plan, held: Collection[str], checks_all: bool) -> None:
@@ -92,10 +88,6 @@ class Deployer:
     def apply(self) -> bool:
         """Apply the manifests and schedule the Helm releases. Return False if everything must wait for a build."""
         plan = self._require_plan()
-        with self._compose.claiming_ports(plan.application):
-            return self._apply(plan)
-
-    def _apply(self, plan: Plan) -> bool:
         versions = self._versions.current()
         application = plan.application
         documents = deepcopy(application.documents)
@@ -110,9 +102,7 @@ class Deployer:
         kept = held_keys | in_charts
         self._applier.kept = kept
 
-        self._compose.place(application, documents, versions, self.needs_check)
         workloads = self._prepare(documents)
-        self._compose.hold(documents, workloads, kept)
         documents = [document for document in documents if key_of(document) not in kept]
         for document in documents:
             if selects(document, held):
@@ -121,28 +111,15 @@ class Deployer:
         if self.applied:
             workloads += [workload for workload in self.applied.workloads if workload.key in held_keys - in_charts]
 
-        run_blocking(self._applier.apply(documents, application.is_converted, self.needs_check))
-        if application.is_converted:
-            self._record_project(plan)  # not earlier, because the project may be refused
-        waiting = self._compose.confirm()
-        self.applied = Progress(workloads, documents, waiting)
+        run_blocking(self._applier.apply(documents, self.needs_check))
+        self.applied = Progress(workloads, documents, {})
         self.needs_check = False
         self.releases.request(versions, self.held)
         return True
 
-    def _record_project(self, plan: Plan) -> None:
-        containers = {plan.project.container_name_of(name): name for name in plan.project.services}
-        record = Record(plan.project.name, str(self._origin.directory), self._origin.namespace, containers)
-        if record not in read_records(self._state_dir):
-            write_record(self._state_dir, self._project, record)
-
     def apply_postponed(self) -> None:
         """Retry the objects that were postponed because a webhook did not respond."""
         run_blocking(self._applier.apply_postponed())
-
-    def needs_apply(self) -> bool:
-        """Return whether to reapply because a Compose service's wait has ended or its mounted file was replaced."""
-        return self._compose.needs_apply(self._require_plan().application)
 
     def _require_plan(self) -> Plan:
         if self.plan is None:
@@ -156,11 +133,10 @@ class Deployer:
         """
         application = self._require_plan().application
         versions = self._versions.current()
-        if not application.is_converted:
-            name_empty_images(documents)
-            add_local_aliases(documents)
-            self._prefer_local_images(documents)
-            insert_references(documents, application.builders, versions)
+        name_empty_images(documents)
+        add_local_aliases(documents)
+        self._prefer_local_images(documents)
+        insert_references(documents, application.builders, versions)
         all_documents = [*settings, *documents]
         workloads = prepare(all_documents, self._project, application.service_of, versions)
         if application.pipeline:
@@ -193,7 +169,7 @@ async def admit(objects: Objects, plan: Plan, request: Request) -> None:
     for document in application.documents:
         if not chart_of(document):
             live = await objects.find(document)
-            objects.check_owner(document, live, application.is_converted)
+            objects.check_owner(document, live)
             await objects.check_claims(document, live)
             await require_updatable(objects, document, live, kinds)
     for number, release in enumerate(application.releases, 1):

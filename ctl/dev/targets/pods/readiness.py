@@ -16,14 +16,11 @@ with a syntax error. The first applicable rule decides:
 This module is pure (it does no I/O).
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import NamedTuple
 
-from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.health.pods import has_probe
 from knarr.ctl.client.urls.listeners import Observation
-from knarr.ctl.client.urls.published import service_name
-from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.pods.pod_states import tcp_ports
 from knarr.ctl.dev.targets.status import EXPOSED_S, STABLE_S, format_ports
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -42,15 +39,6 @@ class Verdict(NamedTuple):
     closed_ports: Collection[int] = ()
 
 
-def published_ports(workload: str, documents: Sequence[Document]) -> set[int]:
-    """Return the TCP ports that a Compose service publishes, including those that got no port on this host."""
-    names = {service_name(workload, for_public) for for_public in (True, False)}
-    specs = [item.get("spec") or {} for item in documents if item["kind"] == "Service" and key_of(item).name in names]
-    ports = [port for spec in specs if spec.get("publishNotReadyAddresses") for port in spec.get("ports") or ()]
-    targets = [port.get("targetPort") for port in ports if port.get("protocol") == "TCP"]
-    return {target for target in targets if isinstance(target, int)}
-
-
 def judge(
     pod: Pod,
     observed: Observation,
@@ -58,16 +46,15 @@ def judge(
     follows_failure: bool,
     must_serve: bool,
     exposed: Collection[int] = (),
-    published: Collection[int] = (),
 ) -> Verdict:
     """Decide whether to report a pod as ready, given that it has been Ready for ``running_s`` seconds.
 
-    If ``must_serve`` is set, the pod must listen on at least one of its host ports or of the ports in ``published``.
+    If ``must_serve`` is set, the pod must listen on at least one of its host ports.
     """
     if observed.has_exited:
         return Verdict(False)
-    ports = {port.containerPort for port in tcp_ports(pod)}.union(published) or set(exposed)
-    published = {port.containerPort for port in tcp_ports(pod) if port.hostPort}.union(published)
+    ports = {port.containerPort for port in tcp_ports(pod)} or set(exposed)
+    published = {port.containerPort for port in tcp_ports(pod) if port.hostPort}
     listening = observed.ports or ()
     can_see_ports = observed.ports is not None
     if must_serve and published and can_see_ports and published.isdisjoint(listening):

@@ -13,7 +13,6 @@ from knarr.control.api.kinds import by_kind
 from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
-from knarr.control.insight.health.pods import is_kept_completed
 from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.explanations import explain_object
@@ -29,7 +28,7 @@ from knarr.ctl.dev.targets.pods.pod_states import (
     probe_delay_s,
     runs_of,
 )
-from knarr.ctl.dev.targets.pods.readiness import judge, published_ports
+from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
@@ -61,8 +60,7 @@ class PodService(ServiceStatus):
     follows_failure: bool = False
     """Whether the previous revision was failing, which makes the readiness check stricter."""
     exposed: Collection[int] | None = None
-    """The ports that the workload's images and Compose service expose, or None until they are looked up."""
-    published: Collection[int] = ()
+    """The ports that the workload's images expose, or None until they are looked up."""
     restarts: dict[tuple[str, str], int] = field(default_factory=dict)
     """The restart count of each container at the last check, keyed by the pod's UID and the container's name."""
     was_ready: bool = False
@@ -114,18 +112,13 @@ class Reporter:
         self._urls = Urls(context, client)
         self._services: dict[str, PodService] = {}
         """The status of each workload, keyed by its pod template hash."""
-        self._one_shots: Collection[str] = ()
 
     def expect(
         self,
         workloads: Sequence[Workload],
         documents: Sequence[Document],
-        one_shots: Collection[str] = (),
     ) -> None:
-        """Start tracking the workloads that were just applied.
-
-        ``one_shots`` lists the workloads that are allowed to exit successfully.
-        """
+        """Start tracking the workloads that were just applied."""
         known = self._services
         failing = {service.key for service in known.values() if service.is_suspect}
         self._services = {}
@@ -134,10 +127,8 @@ class Reporter:
             if workload.replicas > service.desired.replicas:
                 service.unsettle()
             service.desired = workload
-            service.published = published_ports(workload.key.name, documents)
             service.images = [slot.service for slot in workload.slots]
             self._services[workload.revision] = service
-        self._one_shots = one_shots
         self._urls.expect(documents)
 
     def expect_waiting(self, reasons: Mapping[Key, str]) -> None:
@@ -242,9 +233,7 @@ class Reporter:
         verdicts = []
         for pod in pods:
             observed = self._observe(pod)
-            verdict = judge(
-                pod, observed, running_s, service.follows_failure, must_serve, service.exposed or (), service.published
-            )
+            verdict = judge(pod, observed, running_s, service.follows_failure, must_serve, service.exposed or ())
             verdicts.append(verdict)
             if verdict.closed_ports and now - service.unready_since > STARTUP_S:
                 self._report_closed_ports(service, verdict.closed_ports, observed)
@@ -269,11 +258,8 @@ class Reporter:
         """Classify a workload as ready, completed or still starting, based on its pods' status."""
         workload = service.desired
         kind = service.key.kind
-        may_complete = kind == "Deployment" and service.name in self._one_shots
-        is_complete = self._is_complete(service, pods, may_complete)
-        if is_complete and (workload.is_task or may_complete):
-            return State.COMPLETED
-        if pods and all(map(is_kept_completed, pods)):
+        is_complete = self._is_complete(service, pods)
+        if is_complete and workload.is_task:
             return State.COMPLETED
         if kind == "CronJob" and not pods:
             return State.COMPLETED
@@ -289,15 +275,9 @@ class Reporter:
                 return State.STARTING
         return State.COMPLETED if is_complete else State.READY
 
-    def _is_complete(self, service: PodService, pods: Sequence[Pod], may_complete: bool) -> bool:
-        """Return whether a workload has finished successfully.
-
-        If ``may_complete`` is set, a container exit with code 0 is enough, because a Deployment's pods never reach
-        Succeeded.
-        """
-        has_succeeded = any(pod.status.phase == "Succeeded" for pod in pods)
-        has_exited = may_complete and any(map(has_completed, pods))
-        if not has_succeeded and not has_exited:
+    def _is_complete(self, service: PodService, pods: Sequence[Pod]) -> bool:
+        """Return whether a workload has finished successfully."""
+        if not any(pod.status.phase == "Succeeded" for pod in pods):
             return False
         if service.desired.is_parallel_job and service.state is not State.COMPLETED:
             return self._has_job_completed(service.key)

@@ -21,7 +21,6 @@ from knarr.ctl.dev.project.charts import PreviewError
 from knarr.ctl.dev.project.documents import chart_of, key_of, template_of
 from knarr.ctl.dev.project.questions import Question, format_problems
 from knarr.ctl.dev.project.selection import providers
-from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.deployer import Deployer, admit, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
 from knarr.ctl.dev.targets.pods.host_paths import HostPathNotes
@@ -44,9 +43,9 @@ from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import Hook, Service
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.extension import Extension
+from knarr.ctl.projects.watch.images import image_config
 from knarr.ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import has_sync_rules
@@ -68,7 +67,7 @@ class PodTarget:
         self._loop = loop
         self._pods = Pods(context, objects.project, loop.wake)
         self._versions = Versions(context, loop, objects.project)
-        self._deployer = Deployer(context, objects, self._pods, loop.images, self._versions)
+        self._deployer = Deployer(objects, self._pods, loop.images, self._versions)
         self._syncer = Syncer(self._pods)
         runtimes = [context.ensure_runtime(), *context.neighbors()]
         self._reporter = Reporter(context, objects.client, self._pods, runtimes, self._find_exposed)
@@ -245,16 +244,12 @@ class PodTarget:
             warn(format_problems(problems, "the project needs more to run:"))
 
     def _find_exposed(self, pod: Pod) -> set[int]:
-        """Return the ports that a pod's images and its Compose service expose."""
-        application = self._plan.application
-        services = {object_name(name): service for name, service in application.project.services.items()}
+        """Return the ports that a pod's images expose."""
         ports: set[int] = set()
         for container in pod.spec.containers:
-            # With manifests, any image may be the project's own, so treat each container as a service with a build.
+            # Any image may be the project's own, so treat each container as a service with a build.
             service = Service(build={"context": "."}, command=[*container.command, *container.args])
-            if application.is_converted:
-                service = services.get(container.name, service)
-            config = ImageConfigs(self._context.runtime_endpoint).find(container.image).get("config") or {}
+            config = image_config(self._context.runtime_endpoint, container.image).get("config") or {}
             ports |= exposed_ports(service, config.get("ExposedPorts") or ())
         return ports
 
@@ -307,8 +302,6 @@ class PodTarget:
             self._update_reporter()
 
     def _poll_deployer(self) -> None:
-        if self._deployer.needs_apply():
-            self._apply()
         is_building = bool(self._loop.builder.in_progress)
         failures = self._deployer.releases.poll(is_building)
         if failures:
@@ -319,8 +312,7 @@ class PodTarget:
     def _update_reporter(self) -> None:
         progress = self._deployer.progress()
         self._reported = progress
-        one_shots = self._plan.application.possible_one_shots()
-        self._reporter.expect(progress.workloads, progress.documents, one_shots)
+        self._reporter.expect(progress.workloads, progress.documents)
         self._reporter.expect_waiting(progress.waiting)
 
 

@@ -6,12 +6,12 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.dev.targets.origin import image_owner
 from knarr.ctl.dev.targets.pods.snapshot import build_snapshot
 from knarr.ctl.dev.targets.pods.templates import Version
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import image_owner
 from knarr.ctl.projects.watch.images import draft_name
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.ctl.projects.watch.overlay import Entries, Overlay

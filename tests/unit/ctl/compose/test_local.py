@@ -4,16 +4,16 @@ import json
 from pathlib import Path
 
 import pytest
+from knarr.ctl.dev.targets.pods.compose import continuity
+from knarr.ctl.dev.targets.pods.compose.ports import HostPort, withdraw
+from knarr.ctl.projects.compose.fidelity import differences_on_pods
+from knarr.ctl.projects.compose.local import LocalConversion
 
 from knarr.control.api.serialization.documents import from_json
 from knarr.ctl.client.urls.model import Url, scheme_of
 from knarr.ctl.client.urls.targets import service_targets
-from knarr.ctl.dev.targets.pods.compose import continuity
-from knarr.ctl.dev.targets.pods.compose.ports import HostPort, withdraw
 from knarr.ctl.dev.targets.start_order import find_waiting, has_failed, meets_condition
 from knarr.ctl.projects.compose.convert import Conversion, validation_errors
-from knarr.ctl.projects.compose.fidelity import differences_on_pods
-from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.supported_keys import DEV, UP, parse_table
 from knarr.linux.architecture import architecture
 from knarr.protos.k8s.core_v1_pb2 import Pod

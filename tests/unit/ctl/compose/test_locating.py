@@ -6,14 +6,14 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
-
-from knarr.containers.dev_projects import PROJECT_LABEL
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
-from knarr.ctl.docker.compose.group import Session
 from knarr.ctl.docker.compose.pods import engine_names
 from knarr.ctl.docker.compose.pods.listing import Listing
+
+from knarr.containers.dev_projects import PROJECT_LABEL
+from knarr.ctl.docker.compose.group import Session
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.markers import PART_OF
+from knarr.ctl.projects.origin import ORIGIN, Origin, project_id
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 

@@ -5,6 +5,12 @@ from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
+from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
+from knarr.ctl.docker.compose.pods import lookup, manifests, one_off
+from knarr.ctl.docker.compose.pods.choice import Copy, choose_place, find_copy, group_copies
+from knarr.ctl.docker.compose.pods.project import PodProject
+from knarr.ctl.docker.compose.pods.services import require_same_data, wait_for
+from knarr.ctl.projects.compose.local import LocalConversion
 
 from knarr.containers.dev_projects import Record, remove_record, write_record
 from knarr.control.api.serialization.decode import from_json
@@ -12,19 +18,13 @@ from knarr.control.api.serialization.encode import to_json
 from knarr.cri_runtime.engine.second_copies import missing_container_advice, second_copy_warnings
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
-from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, project_id
-from knarr.ctl.dev.targets.ownership import Mark
-from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
 from knarr.ctl.docker.compose import group
-from knarr.ctl.docker.compose.pods import lookup, manifests, one_off
-from knarr.ctl.docker.compose.pods.choice import Copy, choose_place, find_copy, group_copies
-from knarr.ctl.docker.compose.pods.project import PodProject
-from knarr.ctl.docker.compose.pods.services import require_same_data, wait_for
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.projects.compose import labels
-from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.security import network_policy
+from knarr.ctl.projects.origin import Identity, Origin, format_annotation, project_id
+from knarr.ctl.projects.ownership import Mark
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod
 

@@ -4,17 +4,17 @@ from contextlib import ExitStack
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
+from knarr.ctl.docker.compose.pods import one_off
+from knarr.ctl.docker.compose.pods.choice import Copy
+from knarr.ctl.docker.compose.pods.project import PodProject
 from support.memory_client import MemoryClient
 
 from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.api import errors
 from knarr.control.client.messages import Page
-from knarr.ctl.dev.targets.origin import Origin, project_id
-from knarr.ctl.dev.targets.ownership import Mark
-from knarr.ctl.docker.compose.pods import one_off
-from knarr.ctl.docker.compose.pods.choice import Copy
-from knarr.ctl.docker.compose.pods.project import PodProject
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.origin import Origin, project_id
+from knarr.ctl.projects.ownership import Mark
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod
 

@@ -84,7 +84,7 @@ def test_an_unclear_directory_is_an_error(application, files, flags, message):
 def test_a_compose_file_provides_the_builds_of_manifests(application):
     compose = "services: {web: {build: ., image: web}, db: {image: postgres}, tool: {build: tool}}"
     files = {"compose.yaml": compose, "k8s/a.yaml": deployment("registry.example/web:3", "postgres")}
-    assert application(files).is_converted
+    assert application(files).is_compose
     loaded = application(files, files=["k8s"])
     assert (list(loaded.project.services), loaded.services_by_image) == (["web"], {"registry.example/web:3": ["web"]})
 

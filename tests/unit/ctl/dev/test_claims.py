@@ -3,8 +3,8 @@
 import pytest
 
 from knarr.ctl.dev.project.documents import PROJECT
-from knarr.ctl.dev.targets.origin import ORIGIN
 from knarr.ctl.dev.targets.pods.objects.claims import deletes_claims, mark_of, was_created_by, with_marked_claims
+from knarr.ctl.projects.origin import ORIGIN
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 

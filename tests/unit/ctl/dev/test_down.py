@@ -13,10 +13,10 @@ from support.memory_cluster import MemoryCluster
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
-from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation
-from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import PART_OF
+from knarr.ctl.projects.origin import Identity, Origin, format_annotation
+from knarr.ctl.projects.ownership import Mark
 from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
@@ -144,7 +144,7 @@ def test_which_objects_count_as_defined_without_being_in_the_files(deployed, is_
         {"kind": "ConfigMap", "metadata": {"name": "plain"}},
         {"kind": "StatefulSet", "metadata": {"name": "db"}},
     ]
-    application = SimpleNamespace(is_converted=False, documents=documents, releases=[SimpleNamespace(name="shop")])
+    application = SimpleNamespace(is_compose=False, documents=documents, releases=[SimpleNamespace(name="shop")])
     assert (down.find_undefined(application, deployed) == "") is is_defined
 
 

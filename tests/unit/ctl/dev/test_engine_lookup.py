@@ -6,8 +6,8 @@ import pytest
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.targets.existing import find_engine
-from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.origin import Origin
 
 
 @pytest.mark.parametrize("kind", ["containers", "volumes", "networks"])

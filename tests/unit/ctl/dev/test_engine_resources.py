@@ -13,13 +13,13 @@ from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
 from knarr.ctl.dev.targets.engine.decisions import MOUNT
 from knarr.ctl.dev.targets.engine.resources import Resources
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
-from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.engine import containers
+from knarr.ctl.projects.origin import ORIGIN, Origin, project_id
+from knarr.ctl.projects.ownership import Mark
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 
 FILE = """

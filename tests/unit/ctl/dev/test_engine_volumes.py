@@ -7,10 +7,10 @@ from support.memory_engine import MemoryEngine
 
 from knarr.ctl.dev.targets.engine.decisions import MOUNT, TRANSFER, has_only_packages, is_deleted_by_down
 from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
-from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.labels import IMAGE
 from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.origin import Origin
 
 
 def deploy(engine, directory, namespace="default", volumes=("rows:/rows", "/data", "/node_modules"), **rows):

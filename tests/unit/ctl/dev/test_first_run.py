@@ -15,7 +15,6 @@ import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
 from knarr.ctl.dev import prompts
-from knarr.ctl.dev.first_run import cluster
 from knarr.ctl.dev.first_run.answers import Answers, Choices, path_of, write_answers
 from knarr.ctl.dev.first_run.interview import Interview, create_file
 from knarr.ctl.dev.plan.needs import find_needs
@@ -24,6 +23,7 @@ from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.examples import ask_to_create, find_example
 from knarr.ctl.dev.project.questions import option_for, short_labels
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects import cluster
 
 PULLED = "services: {web: {image: me/shop}, db: {image: postgres}}"
 SECRET = "services: {web: {image: a, environment: {A: '${DB_PASSWORD:?}'}}}"

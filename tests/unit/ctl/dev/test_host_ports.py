@@ -3,19 +3,20 @@
 from copy import deepcopy
 from unittest.mock import AsyncMock, MagicMock
 
+from knarr.ctl.dev.targets.pods.compose import deployment, ports
+from knarr.ctl.projects.compose.local import LocalConversion
+
 from knarr.ctl.dev.project.application import Application, assign_namespaces
 from knarr.ctl.dev.project.documents import Key
-from knarr.ctl.dev.targets.pods.compose import deployment, ports
 from knarr.ctl.dev.targets.pods.readiness import published_ports
 from knarr.ctl.local.state.lock import claim
 from knarr.ctl.projects.compose.loader import Options, load
-from knarr.ctl.projects.compose.local import LocalConversion
 
 
 def test_a_port_is_checked_under_a_lock_until_its_workload_is_applied(tmp_path, monkeypatch):
     (tmp_path / "compose.yaml").write_text("services: {web: {image: a, ports: ['8100:80', '81', '53/udp']}}")
     project = load(Options(), tmp_path, {}, print)
-    application = Application(project, [*LocalConversion(project).objects.values()], is_converted=True)
+    application = Application(project, [*LocalConversion(project).objects.values()], is_compose=True)
     assign_namespaces(application.documents, "default", None)
     monkeypatch.setattr(deployment, "read_settings", MagicMock())
     monkeypatch.setattr(ports, "_list_users", AsyncMock())

@@ -16,8 +16,8 @@ from knarr.ctl.dev.plan.https_names import WebPort, choose_domain, web_ports
 from knarr.ctl.dev.project.documents import PROJECT, Key
 from knarr.ctl.dev.targets import https
 from knarr.ctl.dev.targets.https import HttpsNames
-from knarr.ctl.dev.targets.origin import image_owner, project_id
 from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.ctl.projects.origin import image_owner, project_id
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 

@@ -50,7 +50,7 @@ def test_an_image_that_another_service_runs_is_still_built(tmp_path, monkeypatch
     text = f"services: {{api: {{build: ., image: 'app:1'}}, worker: {{{worker}}}}}"
     application = load(tmp_path, monkeypatch, "compose.yaml", text)
     assert choose(application, "api").is_shared == is_shared
-    assert choose(Application(application.project, [], is_converted=True), "api").is_shared == is_shared
+    assert choose(Application(application.project, [], is_compose=True), "api").is_shared == is_shared
 
 
 @pytest.mark.parametrize(

@@ -11,14 +11,14 @@ from support.memory_cluster import MemoryCluster
 from knarr.control.api import errors
 from knarr.control.api.codec import from_json
 from knarr.ctl.dev.project.documents import CHART, PROJECT
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
-from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods import deployer
 from knarr.ctl.dev.targets.pods.objects.claims import mark_of
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import PART_OF
+from knarr.ctl.projects.origin import ORIGIN, Origin, project_id
+from knarr.ctl.projects.ownership import Mark
 
 HERE = Origin(Path("/shop"), "n")
 BLOG = Mark(project_id(Path("/blog"), "n"), "8.b.2:/blog")
@@ -163,7 +163,7 @@ async def test_an_image_is_in_use_unless_its_pod_leaves_with_the_project(pod, is
 
 
 @pytest.mark.parametrize(
-    ("live", "is_converted", "is_refused"),
+    ("live", "is_compose", "is_refused"),
     [
         (manifest("Service"), True, False),
         (manifest("Service", owner="blog"), False, True),
@@ -173,9 +173,9 @@ async def test_an_image_is_in_use_unless_its_pod_leaves_with_the_project(pod, is
         (manifest("Pod", owner=""), False, True),  # an update would delete it
     ],
 )
-def test_which_existing_objects_may_be_updated(live, is_converted, is_refused):
+def test_which_existing_objects_may_be_updated(live, is_compose, is_refused):
     with refused_if(is_refused):
-        shop_with().check_owner(manifest(live["kind"], labels={PART_OF: "shop"}), from_json(live), is_converted)
+        shop_with().check_owner(manifest(live["kind"], labels={PART_OF: "shop"}), from_json(live), is_compose)
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_a_conflict_names_the_owner_and_only_remedies_that_work(mark, namespace,
 
 
 async def admit(shop, *documents, releases=()):
-    application = MagicMock(documents=documents, releases=releases, is_converted=False)
+    application = MagicMock(documents=documents, releases=releases, is_compose=False)
     request = MagicMock(**{"release.namespace": "n"})
     await deployer.admit(shop, MagicMock(application=application), request)
 

@@ -18,13 +18,13 @@ from knarr.ctl.client.objects.manifests import Kustomization
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
-from knarr.ctl.dev.targets.origin import Identity, Origin, project_id, read_identity
-from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, format_choice, may_be_same, plan_takeover
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
+from knarr.ctl.projects.origin import Identity, Origin, project_id, read_identity
+from knarr.ctl.projects.ownership import Mark, Verdict, decide, format_choice, may_be_same, plan_takeover
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 

@@ -12,10 +12,10 @@ from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
-from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.pods.deployer import Deployer
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.origin import Origin, project_id
 
 
 def test_a_refused_project_is_recorded_only_once_it_is_deployed(tmp_path, monkeypatch):

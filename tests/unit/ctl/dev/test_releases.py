@@ -13,7 +13,6 @@ from knarr.control.api.serialization.decode import from_json
 from knarr.ctl.client.helm.history import RELEASE_NAME, RELEASE_NAMESPACE, History, record_of
 from knarr.ctl.client.objects.charts import DELETE_POLICY, HOOK, NO_CLUSTER, Release
 from knarr.ctl.dev.project.documents import CHART, PROJECT, key_of
-from knarr.ctl.dev.targets.origin import ORIGIN
 from knarr.ctl.dev.targets.pods.helm import ownership
 from knarr.ctl.dev.targets.pods.helm.decisions import (
     Action,
@@ -29,6 +28,7 @@ from knarr.ctl.dev.targets.pods.helm.revision import Request, prepare_revision
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.origin import ORIGIN
 
 CLAIM = "PersistentVolumeClaim"
 RELEASE = {RELEASE_NAMESPACE: "n", RELEASE_NAME: "shop"}

@@ -13,17 +13,16 @@ from support.shared_directory import shared_directory
 from support.waiting import until
 
 from knarr.ctl.dev.first_run.answers import Answers, path_of, read_answers, write_answers
-from knarr.ctl.dev.targets import origin
 from knarr.ctl.dev.targets.engine.resources import Resources
-from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, identity_of, project_id, read_identity
-from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, plan_takeover
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.takeover import settle_ownership
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
-from knarr.ctl.projects import fingerprints
+from knarr.ctl.projects import fingerprints, origin
+from knarr.ctl.projects.origin import Identity, Origin, format_annotation, identity_of, project_id, read_identity
+from knarr.ctl.projects.ownership import Mark, Verdict, decide, plan_takeover
 from knarr.ctl.projects.watch import polling, shared
 from knarr.ctl.projects.watch.files import Watcher
 from knarr.ctl.projects.watch.index import Index

@@ -36,7 +36,6 @@ from knarr.ctl.client.objects.charts import (
     hook_events,
 )
 from knarr.ctl.dev.project.documents import CHART, PROJECT, Key, add_metadata, key_of
-from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods.helm import decisions
 from knarr.ctl.dev.targets.pods.helm.decisions import DELETE_EVENTS
 from knarr.ctl.dev.targets.pods.helm.rendered import (
@@ -49,6 +48,7 @@ from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.replacement import require_updatable
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY, SHARED_KINDS, is_kept
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.projects.ownership import Mark
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod, Secret

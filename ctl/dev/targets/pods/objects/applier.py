@@ -36,11 +36,7 @@ from knarr.ctl.dev.targets.pods.objects.rules import (
     require_no_data,
 )
 from knarr.ctl.projects.progress import report_detail, report_progress
-from knarr.protos.k8s.apps_v1_pb2 import Deployment
-from knarr.protos.k8s.batch_v1_pb2 import Job
 
-OTHER_KIND = {"Deployment": Job, "Job": Deployment}
-"""Maps Deployment to Job and back, to find the old object when a Compose service changes its kind."""
 RETRY_S = 1.0
 
 
@@ -86,19 +82,12 @@ class Applier:
             if key not in unselected:
                 self._applied.setdefault(key, _Applied(type(obj), None))
 
-    async def apply(self, documents: Sequence[Document], is_converted: bool, checks_all: bool) -> None:
-        """Apply the changed manifests (all of them if ``checks_all`` is set), and delete removed objects.
-
-        ``is_converted`` means that the manifests were generated from a Compose file. The user then did not choose the
-        object names, so unrelated objects with the same names must not be changed.
-        """
+    async def apply(self, documents: Sequence[Document], checks_all: bool) -> None:
+        """Apply the changed manifests (all of them if ``checks_all`` is set), and delete removed objects."""
         self._postponed = {}
         # All objects are checked first, so that a conflict changes nothing.
-        pending = await self._find_pending(documents, is_converted, checks_all)
+        pending = await self._find_pending(documents, checks_all)
         await self._delete_removed(documents)
-        for key, change in pending.items():
-            if is_converted and change.live is None:
-                await self._delete_other_kind(key)
         lives = [change.live for change in pending.values()]
         changed = [change.document for change in pending.values()]
         deleted = await free_allocations(self._objects, lives, changed)
@@ -116,9 +105,7 @@ class Applier:
             document = self._postponed.pop(key)
             await self._try_to_apply(document)
 
-    async def _find_pending(
-        self, documents: Sequence[Document], is_converted: bool, checks_all: bool
-    ) -> dict[Key, _Pending]:
+    async def _find_pending(self, documents: Sequence[Document], checks_all: bool) -> dict[Key, _Pending]:
         """Return the manifests that need applying, in order. Raises CtlError if an object has another owner."""
         pending = {}
         for document in in_apply_order(documents):
@@ -127,7 +114,7 @@ class Applier:
             if not checks_all and applied and applied.document == document:
                 continue
             live = await self._objects.find(document)
-            self._objects.check_owner(document, live, is_converted)
+            self._objects.check_owner(document, live)
             await self._objects.check_claims(document, live)
             pending[key] = _Pending(document, live)
         return pending
@@ -144,13 +131,6 @@ class Applier:
                     # may need them.
                     await self._objects.wait_until_gone(live)
             del self._applied[key]
-
-    async def _delete_other_kind(self, key: Key) -> None:
-        if key.kind not in OTHER_KIND:
-            return
-        other = await self._objects.find_by_key(OTHER_KIND[key.kind], key)
-        if self._objects.owns(other):
-            await self._objects.delete_if_owned(other, with_claims=False)
 
     async def _try_to_apply(self, document: Document) -> str:
         """Apply a manifest and return "". If a webhook does not respond, schedule a retry and return the error."""

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import PROJECT, add_metadata
-from knarr.ctl.dev.targets.origin import ORIGIN
-from knarr.ctl.dev.targets.ownership import Mark
+from knarr.ctl.projects.origin import ORIGIN
+from knarr.ctl.projects.ownership import Mark
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 

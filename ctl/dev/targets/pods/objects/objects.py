@@ -22,8 +22,6 @@ from knarr.ctl.client.helm.history import is_revision
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of
-from knarr.ctl.dev.targets.origin import ORIGIN, Origin
-from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.dev.targets.pods.objects import claims
 from knarr.ctl.dev.targets.pods.objects.rules import (
     CLAIM,
@@ -35,7 +33,9 @@ from knarr.ctl.dev.targets.pods.objects.rules import (
     with_encoded_data,
 )
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.markers import PART_OF, SUPPLIED
+from knarr.ctl.projects.markers import SUPPLIED
+from knarr.ctl.projects.origin import ORIGIN, Origin
+from knarr.ctl.projects.ownership import Mark, format_apart, format_choice, format_take_over
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod
@@ -219,14 +219,11 @@ class Objects:
             return await self.client.get(cls, key.name, key.namespace)
         return None
 
-    def check_owner(self, document: Document, live: Any, is_converted: bool = False) -> None:
+    def check_owner(self, document: Document, live: Any) -> None:
         """Raise CtlError if the project is not allowed to apply ``document`` to the existing object ``live``."""
         if live is None or self.owns(live):
             return
-        labels = live.metadata.labels
-        if is_converted and labels.get(PART_OF) != document["metadata"]["labels"][PART_OF]:
-            self.refuse(live)
-        if PROJECT in labels or document["kind"] in RECREATED_KINDS:
+        if PROJECT in live.metadata.labels or document["kind"] in RECREATED_KINDS:
             self.refuse(live)
 
     async def check_claims(self, document: Document, live: Any) -> None:

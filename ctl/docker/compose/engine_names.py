@@ -9,7 +9,7 @@ from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import containers_of
-lazy from knarr.ctl.dev.targets.origin import project_id
+lazy from knarr.ctl.projects.origin import project_id
 
 
 def exists_on_engine(client: Client, name: str) -> bool:

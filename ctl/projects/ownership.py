@@ -30,9 +30,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.ctl.client.advice import suggest
-from knarr.ctl.dev.targets.origin import Identity, Origin, directory_of, identity_of, project_id
 from knarr.ctl.projects import fingerprints
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.origin import Identity, Origin, directory_of, identity_of, project_id
 
 Identities = Mapping[Path, Identity]
 """Maps paths to the inode metadata of the directories that are currently there."""
