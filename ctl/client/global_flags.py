@@ -62,6 +62,10 @@ class GlobalFlags:
     """The names of the attributes that were set on the command line rather than by environment variables."""
     given_options: Sequence[str] = ()
     """The names of the options that follow the first command word. Defaults and environment variables do not count."""
+    docker_context = "default"
+    """The name of the Docker context that selects the engine."""
+    other_engine = ""
+    """The socket or ``tcp://`` address of a Docker engine that is not in a state directory, if one is selected."""
     has_local_cluster_flag = False
     """Whether a flag such as ``--state-dir`` selects a local cluster, which no variable may then override."""
     command_path: Sequence[str] = ()

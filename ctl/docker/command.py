@@ -1,13 +1,13 @@
-"""Defines the ``ctl container`` command group, and helpers for connecting to the engine and printing errors."""
+"""Helpers for Docker's commands: shared options, connecting to the engine, and printing errors and documents."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.client.engine.api import connect
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
-lazy from knarr.ctl.lib.printing.docker_structs import format_documents
+lazy from knarr.ctl.lib.printing.docker_structs import format_documents, render_document
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -16,6 +16,9 @@ RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
 
 names_of = cli.argument("names", nargs=-1, required=True, metavar="CONTAINER...")
+with_template = cli.option(
+    "-f", "--format", "form", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+)
 period = cli.options(
     cli.option(
         "--since",
@@ -28,19 +31,20 @@ period = cli.options(
 
 
 def engine_command(
-    name: str, fails_with: int = 1, is_listing: bool = False, **attributes: Any
+    name: str, fails_with: int = 1, is_listing: bool = False, with_context: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., None]], cli.Command]:
     """Return a decorator that turns ``f(client, ...)`` into a command that connects to the container engine.
 
     Engine errors are printed in Docker's format. ``fails_with`` is the exit code for usage errors, and for other errors
-    that have no exit code of their own. However, a failure to start the engine exits with code 1.
+    that have no exit code of their own. However, a failure to start the engine exits with code 1. With
+    ``with_context``, ``f`` also receives the argument ``context``.
     """
 
     def decorate(function: Callable[..., None]) -> cli.Command:
         def command(context: Context, /, **values: object) -> None:
             client = connect(context, is_listing)
             try:
-                function(client, **values)
+                function(client, **values, **({"context": context} if with_context else {}))
             except BrokenPipeError:
                 raise
             except DaemonError as err:
@@ -79,16 +83,12 @@ def for_each_named(names: Iterable[str], work: Callable[[str], object]) -> None:
 
 
 def show_documents(
-    names: Iterable[str],
-    fetch: Callable[[str], Any],
-    form: str,
-    struct: str,
-    prefix: str = "Error response from daemon",
+    names: Iterable[str], fetch: Callable[[str], tuple[Any, str]], form: str, prefix: str = "Error response from daemon"
 ) -> None:
     """Fetch and print the details of each named object, as ``docker inspect`` does.
 
-    ``struct`` is the Go type that a ``--format`` template is evaluated against. Errors are printed last, and then
-    Failure(1) is raised.
+    ``fetch`` returns a document, and the Go type that a ``--format`` template is evaluated against. Errors are printed
+    last, and then Failure(1) is raised.
     """
     documents = []
     errors = []
@@ -97,8 +97,16 @@ def show_documents(
             documents.append(fetch(name))
         except DaemonError as err:
             errors.append(f"{prefix}: {err}")
-    cli.echo(format_documents(documents, form, struct), raw=bool(form))
+    print_documents(documents, form)
     for text in errors:
         cli.echo(text, err=True)
     if errors:
         raise Failure(1)
+
+
+def print_documents(documents: Sequence[tuple[Any, str]], form: str) -> None:
+    """Print (document, Go type) pairs as JSON or through a template."""
+    if form in ("", "json"):
+        cli.echo(format_documents([document for document, _ in documents], form, ""), raw=bool(form))
+    else:
+        cli.echo("\n".join(render_document(form, *pair) for pair in documents), raw=True)

@@ -4,6 +4,7 @@ import json
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from knarr.ctl.client.context import Context
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.docker.command import engine_command, period
 from knarr.ctl.docker.prompts import parse_filters, parse_time
@@ -16,10 +17,11 @@ if TYPE_CHECKING:
 FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
 
 
-@engine_command("events")
+@engine_command("events", with_context=True)
 @period
 def events(
     client: Client,
+    context: Context,
     since: str,
     until: str,
     filters: tuple[str, ...] = cli.option(
@@ -29,14 +31,15 @@ def events(
         "--format", default="", metavar="json|TEMPLATE", help="Output format: json, or a Go template."
     ),
 ) -> None:
-    """Stream container events until Ctrl-C. Use --filter type=... for images, networks and volumes.
+    """Stream events until Ctrl-C. Through ctl, use --filter type=... for those of images, networks and volumes.
 
     \b
         ctl container events --filter event=die --format '{{.Actor.Attributes.name}}'
         ctl container events --since 10m --until 0s
     """
     parsed = parse_filters(filters, FILTERS)
-    parsed.setdefault("type", [kind for kind in ("network", "volume") if kind in parsed] or ["container"])
+    if not context.program.shows_all_events:
+        parsed.setdefault("type", [kind for kind in ("network", "volume") if kind in parsed] or ["container"])
     for event in client.open(
         "GET", "/events", filters=parsed, since=parse_time(since), until=parse_time(until)
     ).lines():

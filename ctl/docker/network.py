@@ -6,7 +6,7 @@ from typing import Any
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference, with_prune_filters
-from knarr.ctl.docker.command import engine_command, for_each, show_documents
+from knarr.ctl.docker.command import engine_command, for_each, show_documents, with_template
 from knarr.ctl.docker.flags import parse_pairs
 from knarr.ctl.docker.prompts import confirm, parse_filters
 from knarr.ctl.lib.errors import fail
@@ -109,15 +109,14 @@ def ls(
 
 
 @engine_command("inspect")
+@with_template
 def inspect(
     client: Client,
+    form: str,
     names: Texts = cli.argument(nargs=-1, required=True, metavar="NETWORK..."),
-    form: str = cli.option(
-        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
-    ),
 ) -> None:
     """Display details of networks and their running containers, as docker's JSON."""
-    show_documents(names, lambda name: client.get(f"/networks/{name}"), form, "Network")
+    show_documents(names, lambda name: (client.get(f"/networks/{name}"), "Network"), form)
 
 
 @engine_command("connect")

@@ -1,4 +1,4 @@
-"""``ctl container system``: docker's ``df``, ``prune``, ``info`` and ``version``."""
+"""Implements ``docker system df`` and ``prune``."""
 
 import json
 from typing import TYPE_CHECKING
@@ -19,8 +19,6 @@ from knarr.formats.units import human_size
 lazy from knarr.ctl.client.images.run_cache import prune_cache
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from knarr.containers.docker_responses import BuildCacheRecord, ContainerSummary, DiskUsage, ImageSummary
 
 COLUMNS = {"Type": "TYPE", "TotalCount": "TOTAL", "Active": "ACTIVE", "Size": "SIZE", "Reclaimable": "RECLAIMABLE"}
@@ -30,10 +28,6 @@ DETAILS = {
     "Local Volumes": ("VOLUME NAME", "LINKS", "SIZE"),
     "Build Cache": ("CACHE ID", "SIZE", "DESCRIPTION"),
 }
-
-with_template = cli.option(
-    "-f", "--format", "form", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
-)
 
 
 @engine_command("df", is_listing=True)
@@ -49,7 +43,7 @@ def df(
     if not verbose:
         cli.echo(docker_format.format_rows([_totals(kind, usage) for kind in DETAILS], form, COLUMNS), nl=False)
     elif form:
-        _show(usage, form)
+        cli.echo(json.dumps(usage, ensure_ascii=False) if form == "json" else render(form, usage))
     else:
         for kind, titles in DETAILS.items():
             cli.echo(f"{kind} space usage:\n\n{docker_format.table([titles, *_details(kind, usage)])}")
@@ -146,42 +140,3 @@ def prune(
         f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
     ]
     print_prune_summary("Deleted Images", deleted, freed + response["SpaceReclaimed"])
-
-
-@engine_command("info")
-@with_template
-def info(client: Client, form: str) -> None:
-    """Display information about the engine and the host."""
-    document = client.get("/info")
-    _show(document, form)
-    if not form:
-        for warning in document.get("Warnings") or ():
-            cli.echo(warning, err=True)
-
-
-@engine_command("version")
-@with_template
-def version(client: Client, form: str) -> None:
-    """Show the versions of the engine and of its API."""
-    document = client.get("/version")
-    server = {**document, "APIVersion": document["ApiVersion"]}
-    client_keys = (
-        "Version",
-        "ApiVersion",
-        "APIVersion",
-        "GitCommit",
-        "Os",
-        "Arch",
-    )  # ctl is a part of the same release
-    document |= {"Server": server, "Client": {key: server[key] for key in client_keys}}  # as docker's templates expect
-    _show(document, form)
-
-
-def _show(document: Mapping[str, object], form: str) -> None:
-    """Print a document as JSON or through a template. By default, print only its string and integer fields."""
-    if form:
-        cli.echo(json.dumps(document, ensure_ascii=False) if form == "json" else render(form, document))
-        return
-    for name, value in document.items():
-        if type(value) in (str, int) and value != "":
-            cli.echo(f"{name}: {value}")

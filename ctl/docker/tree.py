@@ -4,13 +4,15 @@ Each command is listed as ``module:function``, and is imported on first use. Com
 ``compose/group.py``.
 """
 
-from knarr.ctl.lib.parsing.cli import Group
+from knarr.ctl.lib.parsing.cli import Group, Implied, choice, option
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
 ALIASES = {"list": "ls", "remove": "rm"}
+CONTAINER_ALIASES = {"ls": "ps", "list": "ps", "remove": "rm"}
+NO_LOG = "Accepted for compatibility; the client has no log."
 
 
 def _in(module: str, names: str) -> dict[str, Any]:
@@ -37,8 +39,10 @@ IMAGE = {
     **_in("image.transfer", "pull push"),
 }
 LOGIN = _in("image.login", "login logout")
-SYSTEM = _in("system", "df info prune")
-VERSION = _in("system", "version")
+SYSTEM = _in("system", "df prune") | _in("info", "info")
+VERSION = _in("info", "version")
+EVENTS = _in("events", "events")
+BUILDX = _in("image.build", "build") | _in("buildx", "create inspect ls prune rm stop use version")
 
 network = Group(
     "Manage networks. Containers on a network resolve each other by name, and are isolated from other networks.",
@@ -51,6 +55,42 @@ volume = Group(
     ALIASES,
 )
 
+FLAGS = (
+    option("--config", "config_directory", metavar="DIR", help="Location of client config files [~/.docker]."),
+    option("-c", "--context", "context_flag", metavar="NAME", help="The Docker context that selects the engine."),
+    option("-H", "--host", "host_flag", metavar="ADDRESS", help="Daemon socket to connect to [$DOCKER_HOST]."),
+    option("--tls", "--tlsverify", "uses_tls", is_flag=True, hidden=True),
+    Implied("-l", "--log-level", type=choice("debug", "info", "warn", "warning", "error", "fatal"), help=NO_LOG),
+    Implied("-D", "--debug", is_flag=True, help=NO_LOG),
+)
+docker = Group(
+    "Run containers and build images. This is knarr's built-in client, which starts the engine when it is needed.",
+    {
+        **{name: location for name, location in (CONTAINER | IMAGE).items() if name not in ("ls", "prune")},
+        **LOGIN,
+        **VERSION,
+        **EVENTS,
+        **_in("inspect", "inspect"),
+        "images": IMAGE["ls"],
+        "info": SYSTEM["info"],
+        "rm": CONTAINER["rm"],
+        "rmi": IMAGE["rm"],
+        "buildx": Group("Build images. Every builder is the engine's own.", BUILDX, {"b": "build", **ALIASES}),
+        "compose": "knarr.ctl.docker.compose.group:compose",
+        "container": Group("Manage containers.", CONTAINER, CONTAINER_ALIASES),
+        "context": Group(
+            "Manage the contexts that select an engine.", _in("context", "create inspect ls rm show use"), ALIASES
+        ),
+        "image": Group("Manage images.", IMAGE, {"rmi": "rm", **ALIASES}),
+        "network": network,
+        "system": Group("Show information and events, and reclaim disk space.", SYSTEM | EVENTS),
+        "volume": volume,
+    },
+    {"builder": "buildx"},
+    FLAGS,
+    begin=lambda context, **flags: None,  # the context has received the flags
+)
+
 ctl_container = Group(
     """Run containers on this node with docker's commands, without a control plane.
 
@@ -59,7 +99,7 @@ ctl_container = Group(
     {
         **CONTAINER,
         "context": "knarr.ctl.docker.context:create_context",
-        "events": "knarr.ctl.docker.events:events",
+        **EVENTS,
         "network": network,
         "socket": "knarr.ctl.local.host.docker_socket:service",
         "system": Group(
@@ -68,7 +108,7 @@ ctl_container = Group(
         ),
         "volume": volume,
     },
-    {"ls": "ps", "list": "ps", "remove": "rm"},
+    CONTAINER_ALIASES,
 )
 ctl_image = Group(
     "Build, tag, push, pull and inspect images on this node's runtime, with docker's commands.",

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.client.images.docker_config import preference, with_prune_filters
-from knarr.ctl.docker.command import engine_command, for_each_named, show_documents
+from knarr.ctl.docker.command import engine_command, for_each_named, show_documents, with_template
 from knarr.ctl.docker.flags import parse_pairs
 from knarr.ctl.docker.prompts import confirm, parse_filters, print_prune_summary
 from knarr.ctl.lib.parsing import cli
@@ -75,15 +75,14 @@ def row_of(document: Volume) -> dict[str, str]:
 
 @engine_command("inspect")
 @names_of
+@with_template
 def inspect(
     client: Client,
+    form: str,
     names: tuple[str, ...],
-    form: str = cli.option(
-        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
-    ),
 ) -> None:
     """Display details of volumes, as docker's JSON."""
-    show_documents(names, lambda name: client.get(f"/volumes/{name}"), form, "Volume")
+    show_documents(names, lambda name: (client.get(f"/volumes/{name}"), "Volume"), form)
 
 
 @engine_command("rm")

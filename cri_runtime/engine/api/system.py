@@ -11,6 +11,7 @@ from aiohttp import web
 
 from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
+from knarr.containers.docker_versions import DOCKER_VERSION
 from knarr.cri_runtime.cgroups.detect import detect
 from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.containers import sizes
@@ -43,11 +44,6 @@ LIMITS = {
 }
 """The cgroup controller that each kind of limit needs."""
 
-DOCKER_VERSION = "29.8.0+knarr"
-"""The Docker version that the engine reports. It matches the newest supported API version.
-
-Clients check this version to decide which features to use.
-"""
 _KINDS = ("image", "container", "volume", "build-cache")
 
 

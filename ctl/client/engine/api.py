@@ -1,4 +1,4 @@
-"""A blocking client of the Docker Engine API on a Unix socket.
+"""A blocking client of the Docker Engine API.
 
 It does not use ``http.client``, which takes longer to load than most requests take. Each request has a connection of
 its own, so threads and signal handlers may share a client.
@@ -7,6 +7,7 @@ its own, so threads and signal handlers may share a client.
 import json
 import os
 import socket
+lazy from urllib.parse import urlsplit
 
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
@@ -192,13 +193,26 @@ class Client:
         return response
 
     def _connect(self) -> socket.socket:
-        connection = socket.socket(socket.AF_UNIX)
         try:
-            connection.connect(self.path)
+            return open_connection(self.path)
         except OSError as err:
-            connection.close()
-            raise CtlError(unreachable(f"unix://{self.path}", err.strerror)) from err
-        return connection
+            raise CtlError(
+                unreachable(self.path if "://" in self.path else f"unix://{self.path}", err.strerror)
+            ) from err
+
+
+def open_connection(address: str) -> socket.socket:
+    """Connect to the path of a Unix socket, or to ``tcp://HOST[:PORT]``. Raises OSError, ValueError."""
+    if address.startswith("tcp://"):
+        url = urlsplit(address)
+        return socket.create_connection((url.hostname or "localhost", url.port or 2375))
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.connect(address)
+    except OSError:
+        connection.close()
+        raise
+    return connection
 
 
 class Response:

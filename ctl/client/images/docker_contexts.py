@@ -1,4 +1,4 @@
-"""Docker's settings for the connection to a daemon. ``ctl`` always uses its own engine, so it warns about them.
+"""Docker's settings for the connection to a daemon. ``docker`` follows them, while ``ctl`` only warns about them.
 
 Source: docs.docker.com, "Docker contexts", and the files that ``docker context create`` writes.
 """
@@ -30,15 +30,20 @@ def context_file(name: str) -> str:
     return f"{os.path.dirname(docker_config_file())}/contexts/meta/{sha256(os.fsencode(name)).hexdigest()}/meta.json"
 
 
+def host_of(name: str) -> str:
+    """Return the engine's address in a stored Docker context. Raises CtlError."""
+    try:
+        return str(read_config(context_file(name))["Endpoints"]["docker"]["Host"])
+    except (KeyError, TypeError) as err:
+        raise CtlError(f"context \"{name}\": context not found; 'docker context ls' lists the contexts") from err
+
+
 def selects(name: str, engine_socket: str) -> bool:
     """Return whether the Docker context ``name`` exists and points to ``engine_socket``."""
-    if name == "default":
-        host = os.environ.get("DOCKER_HOST") or DEFAULT_HOST
-    else:
-        try:
-            host = str(read_config(context_file(name))["Endpoints"]["docker"]["Host"])
-        except CtlError, KeyError, TypeError:
-            return False
+    try:
+        host = (os.environ.get("DOCKER_HOST") or DEFAULT_HOST) if name == "default" else host_of(name)
+    except CtlError:
+        return False
     scheme, _, path = host.partition("://")
     return scheme == "unix" and os.path.realpath(path) == os.path.realpath(engine_socket)
 
@@ -59,12 +64,17 @@ def change_config(path: str, change: Callable[[dict[str, Any]], object]) -> None
         raise CtlError(f"cannot write {path}: {err.strerror or err}") from err
 
 
-def write_context(name: str, host: str) -> None:
+def describe_context(name: str, host: str, description: str) -> dict[str, Any]:
+    """Return the content of a context's file."""
+    metadata = {"Description": description} if description else {}
+    return {"Name": name, "Metadata": metadata, "Endpoints": {"docker": {"Host": host, "SkipTLSVerify": False}}}
+
+
+def write_context(name: str, host: str, description: str = "knarr") -> None:
     """Create or replace a Docker context. Raises OSError."""
     file = Path(context_file(name))
-    endpoints = {"docker": {"Host": host, "SkipTLSVerify": False}}
     file.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(file, json.dumps({"Name": name, "Metadata": {"Description": "knarr"}, "Endpoints": endpoints}))
+    replace_file(file, json.dumps(describe_context(name, host, description)))
 
 
 def redirect_contexts(old_socket: str, new_socket: str) -> None:

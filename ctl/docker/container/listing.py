@@ -6,7 +6,7 @@ from knarr.ctl.client.engine.api import Client, path_of
 from knarr.ctl.client.engine.container_rows import format_address, row_of
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.command import engine_command, names_of, show_documents
+from knarr.ctl.docker.command import engine_command, names_of, show_documents, with_template
 from knarr.ctl.docker.prompts import parse_filters
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
@@ -75,13 +75,12 @@ def port(
 
 @engine_command("inspect")
 @names_of
+@with_template
 def inspect(
     client: Client,
+    form: str,
     names: tuple[str, ...],
-    form: str = cli.option(
-        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
-    ),
     sizes: bool = cli.option("-s", "--size", help="Include file sizes."),
 ) -> None:
     """Display details of containers as docker's JSON. The Knarr field identifies the pod and the CRI container."""
-    show_documents(names, lambda name: client.get(f"{path_of(name)}/json", size=sizes), form, "Container", "Error")
+    show_documents(names, lambda name: (client.get(f"{path_of(name)}/json", size=sizes), "Container"), form, "Error")

@@ -4,7 +4,6 @@ import contextlib
 import sys
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from knarr.containers.image_names import familiar
 from knarr.cri_runtime.build.context.ignore import Ignore
@@ -17,9 +16,6 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.output import write_layout, write_stream
 from knarr.trees.entry import CHUNK_BYTES
-
-if TYPE_CHECKING:
-    pass
 
 
 @image_command("save", short_help="Write images to an archive.")

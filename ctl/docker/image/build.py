@@ -54,6 +54,7 @@ lazy from knarr.ctl.lib.console.spinner import spinner
     metavar="NAME=ADDRESS",
     help="Add an entry to /etc/hosts for RUN instructions; repeatable.",
 )
+@cli.Implied("--builder", metavar="NAME", help="Accepted for compatibility; every builder is the runtime's own.")
 @cli.Implied("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
 @cli.Implied("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
 @cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
@@ -61,6 +62,7 @@ lazy from knarr.ctl.lib.console.spinner import spinner
 async def build(
     images: Images,
     cluster: Context,
+    builder: str | None,
     load: bool,
     rm: bool,
     provenance: str | None,

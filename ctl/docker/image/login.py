@@ -1,10 +1,10 @@
 """Implements ``ctl image login`` and ``logout``, which manage registry credentials."""
 
 import sys
-from typing import TYPE_CHECKING
 
 lazy import click
 
+from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import Login, find_login, registry_scope
@@ -13,13 +13,11 @@ from knarr.ctl.lib.console.text_files import read_stdin
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
-if TYPE_CHECKING:
-    pass
 
-
-@image_command("login", short_help="Log in to a registry.")
+@image_command("login", with_cluster=True, short_help="Log in to a registry.")
 async def login(
     images: Images,
+    cluster: Context,
     server: str = cli.argument(default="docker.io", metavar="[REGISTRY]"),
     username: str = cli.option(
         "-u", "--username", default="", metavar="NAME", help="User name; prompted for by default."
@@ -34,10 +32,14 @@ async def login(
     \b
         ctl image login ghcr.io -u me --password-stdin < token
     """
-    if password:
+    if password and not cluster.program.accepts_password_flag:
         raise CtlError("every user on this host can read a password on the command line: use --password-stdin")
     scope = registry_scope(server)
-    credentials = _resolve_login(scope, username, password_stdin)
+    if password and (password_stdin or not username):
+        raise CtlError("--password needs --username, and cannot be combined with --password-stdin")
+    if password:
+        cli.echo("WARNING! Using --password via the CLI is insecure. Use --password-stdin.", err=True)
+    credentials = Login(username, password) if password else _resolve_login(scope, username, password_stdin)
     registry = scope.partition("/")[0]
     request = pb.CheckLoginRequest(registry=registry, auth=pb.Auth(**vars(credentials)))
     await images.CheckLogin(request)

@@ -3,7 +3,7 @@
 import sys
 from contextlib import ExitStack
 from itertools import chain
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 from knarr.containers.image_replication import CHUNK_BYTES
 from knarr.cri_runtime.build.context import remote
@@ -14,9 +14,6 @@ from knarr.ctl.docker.changes import changes_option
 from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-
-if TYPE_CHECKING:
-    pass
 
 
 @image_command("import", short_help="Create an image from a tar archive.")

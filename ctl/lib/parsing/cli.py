@@ -234,7 +234,8 @@ class Group:
         Args:
             aliases: a map from alternative names to subcommand names.
             default_command: the command to run if no subcommand is given. Its options become the group's options.
-            begin: a callback that receives the group's own options before a subcommand runs.
+            begin: a callback that receives the group's own options before a subcommand runs. These options must
+                precede the subcommand.
             is_program: whether the group imitates another program, such as kind. If so, options may precede their
                 subcommand, and ctl's global options are not accepted.
         """

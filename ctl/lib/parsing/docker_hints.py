@@ -72,7 +72,6 @@ BUILD: dict[str, str] = {
     "--allow": "--network host allows RUN --network=host",
     "--annotation": "use --label",
     "--attest": "images get no attestations: omit it",
-    "--builder": _ONE_BUILDER,
     "--call": "a build checks the Dockerfile before its first step",
     "--check": "a build checks the Dockerfile before its first step",
     "--compress": "the context is sent to the local runtime: omit it",
@@ -136,8 +135,18 @@ def advice(path: Sequence[str], name: str) -> str:
         return f"put it before the command, as in 'ctl compose {name} ... {path[1]}'"
     if not name.startswith("-"):
         return COMMANDS.get(name, "") if command in ("", "container", "image", "container system") else ""
+    return _flag_hints(command).get(name, "")
+
+
+def for_flag(path: Sequence[str], name: str) -> str:
+    """Return why the command of ``docker`` at ``path`` lacks an option, or ""."""
+    verb = "".join(path[-1:]) if path[:1] != ["compose"] else ""
+    return (_flag_hints(f"container {verb}") or _flag_hints(f"image {verb}")).get(name, "")
+
+
+def _flag_hints(command: str) -> dict[str, str]:
     flags = {"image build": BUILD, "image pull": PULL}
     flags |= dict.fromkeys(("image history", "image inspect", "image load", "image push", "image save"), ONE_PLATFORM)
     flags |= {"container rm": dict.fromkeys(("--link", "-l"), "a link is removed with its container")}
     flags |= dict.fromkeys(("container run", "container create", "container update"), RUN)
-    return flags.get(command, {}).get(name, "")
+    return flags.get(command, {})

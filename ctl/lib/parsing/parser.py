@@ -41,6 +41,21 @@ FILES = (".yaml", ".yml", ".json")
 class UsageError(CtlError):
     """The command line is invalid."""
 
+    path: Sequence[str] = ()
+    """The command that ``read`` had reached. The error without ctl's hints is then in ``__cause__``."""
+
+
+class InvalidValue(UsageError):
+    """The value of a parameter is missing, or does not have its type."""
+
+
+class UnknownCommand(UsageError):
+    """The group has no command ``name``."""
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(text)
+        self.name = name
+
 
 class UnknownOption(UsageError):
     """The command has no option ``name``."""
@@ -76,7 +91,7 @@ def read(
     """
     command: Any = root
     path: list[str] = []
-    inherited = root.parameters
+    inherited = () if root.begin else root.parameters
     if root.is_program:
         inherited = ()
         words = _commands_first(root, [*words])
@@ -106,7 +121,7 @@ def read(
                     context.given_flags.append(option.name)
         return command, context, _values(command.parameters, raw, rest)
     except UsageError as err:
-        raise _with_hint(err, command, path, program) from None
+        raise _with_hint(err, command, path, program) from err
     except HelpRequested:
         raise HelpRequested(*path) from None
 
@@ -145,7 +160,7 @@ def _find(group: Group, name: str, path: list[str], program: str) -> Command | G
     if command is None:
         known = [candidate for candidate in (*group.commands, *group.aliases) if not candidate.startswith("_")]
         hint = _replacement_hint(path, name) or _suggestion(name, known)
-        raise UsageError(f'unknown command "{name}" for "{" ".join([program, *path])}"{hint}')
+        raise UnknownCommand(name, f'unknown command "{name}" for "{" ".join([program, *path])}"{hint}')
     path.append(group.aliases.get(name, name))
     return command
 
@@ -159,6 +174,7 @@ def _with_hint(err: UsageError, command: Command | Group, path: Sequence[str], p
         err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
     flag = "--help" if "-h" in _names(command.parameters) else "-h"
     hinted = UsageError(f"{err}\nSee '{' '.join([program, *path])} {flag}' for help and examples")
+    hinted.path = path
     hinted.code = getattr(command, "usage_code", 1)
     return hinted
 
@@ -242,7 +258,7 @@ def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str
         return option, _next_value(option, name, remaining) if is_alone else text
     if is_set:
         if text not in BOOLEANS:
-            raise UsageError(f'invalid argument "{text}" for "{name}": must be true or false')
+            raise InvalidValue(f'invalid argument "{text}" for "{name}": must be true or false')
         return option, value is BOOLEANS[text]
     if not is_alone:
         remaining.insert(0, f"-{text}")  # -it is -i -t
@@ -254,7 +270,7 @@ def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
     if "flag_value" in option.attributes and not (remaining and _is_valid_value(option, remaining[0])):
         return str(option.attributes["flag_value"])
     if not remaining:
-        raise UsageError(f"Option '{name}' requires an argument")
+        raise InvalidValue(f"Option '{name}' requires an argument")
     return remaining.pop(0)
 
 
@@ -322,7 +338,7 @@ def _convert(parameter: Parameter, value: str | bool) -> object:
     except (KeyError, ValueError) as err:
         names = {int: "integer", float: "number", bool: "boolean"}
         reason = f"{value!r} is not a valid {names[kind]}" if kind in names else str(err)
-        raise UsageError(f"Invalid value for {_display_name(parameter)}: {reason}") from None
+        raise InvalidValue(f"Invalid value for {_display_name(parameter)}: {reason}") from None
 
 
 def _display_name(parameter: Parameter) -> str:

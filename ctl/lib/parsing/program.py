@@ -27,6 +27,18 @@ class Program:
     """The tree of commands, with the global flags."""
     sections: Sections | None = None
     """The headings of the main help page. Without them, the commands are listed by name."""
+    accepts_password_flag = False
+    """Whether ``login --password`` only warns that other users can read the password."""
+    shows_all_events = False
+    """Whether ``events`` also shows the events of images, networks and volumes by default."""
+    prints_docker_summaries = False
+    """Whether commands such as ``pull``, ``build`` and ``info`` print on stdout what Docker does, which scripts parse."""
+    follows_kubeconfig = False
+    """Whether only kubectl's files select the cluster. ctl prefers its local cluster, so that it harms no other."""
+    runs_replicas = True
+    """Whether ``run`` creates a ReplicationController even if no flag asks for one."""
+    reports_kubectl_version = False
+    """Whether ``version`` prints the version of kubectl that is imitated, instead of knarr's."""
 
     def run(self, words: Sequence[str], context_of: Callable[..., Any]) -> Any:
         """Run a command line, and return the command's result. Errors propagate to the caller."""

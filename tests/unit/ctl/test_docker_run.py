@@ -17,7 +17,6 @@ from knarr.containers.exit_records import DIRECTORY, ExitRecord
 from knarr.cri_runtime.images.sharing import Sharing
 from knarr.ctl.client.images.run_cache import cache_directory, prune_cache
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.testkit import docker_cli
 from knarr.ctl.testkit.docker_run import DockerRun
 from knarr.ctl.testkit.environment import PROPERTIES, client_environment, hide_other_daemon, user_state_dir
 from knarr.ctl.testkit.keeper import Keeper
@@ -83,33 +82,6 @@ def test_only_a_missing_docker_command_is_provided(home, monkeypatch, script, is
     monkeypatch.setenv("PATH", str(home))
     with closing(DockerRun.start()) as run:
         assert run.env.get("PATH") == (f"{run.directory}/bin:{home}" if is_replaced else None)
-
-
-@pytest.mark.parametrize(
-    ("docker", "ctl"),
-    [
-        ("run --rm box run", "container run --rm box run"),
-        ("rmi box", "image rm box"),
-        ("buildx build .", "image build ."),
-        ("volume ls", "container volume ls"),
-        ("compose -f a.yml up", "compose --run-on=engine -f a.yml up"),
-    ],
-)
-def test_docker_commands_become_ctl_commands(docker: str, ctl: str) -> None:
-    assert docker_cli.translate(docker.split()) == ctl.split()
-
-
-@pytest.mark.parametrize(
-    ("host", "expected"),
-    [
-        ("", "/t/state"),
-        ("unix:///t/docker.sock", "/t/state"),
-        ("unix:///cluster/run/docker.sock", "/cluster"),
-        ("tcp://127.0.0.1:1", None),
-    ],
-)
-def test_the_docker_command_never_guesses_an_engine(host: str, expected: str | None) -> None:
-    assert docker_cli.select_state_dir("/t/state", host, "/cluster") == expected
 
 
 @pytest.mark.parametrize("line", ["tc.host=tcp://127.0.0.1:1", "  tc.host : tcp://127.0.0.1:1", "docker.tls.verify=1"])
@@ -238,14 +210,3 @@ def test_a_conftest_can_add_the_options_with_only_a_parser():
     parser = pytest.Parser(_ispytest=True)
     pytest_addoption(parser)
     assert parser.parse(["--knarr-docker"]).knarr_docker is True
-
-
-def test_the_built_in_client_answers_probes_for_its_context():
-    def answer(line):
-        return docker_cli.describe_context(line.split(), "unix:///run/engine.sock")
-
-    assert answer("show") == answer("ls -q") == answer("ls --format {{.Name}}") == "default"
-    assert answer("inspect --format {{.Endpoints.docker.Host}}") == "unix:///run/engine.sock"
-    assert json.loads(answer("inspect"))[0]["Endpoints"]["docker"]["Host"] == "unix:///run/engine.sock"
-    assert json.loads(answer("ls --format {{json .}}"))["Current"] is True
-    assert answer("ls").splitlines()[1].split() == ["default", "*", "knarr", "unix:///run/engine.sock"]

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from knarr.concurrency.tasks import gather
+from knarr.containers.docker_versions import BUILDKIT_VERSION
 from knarr.cri_runtime.engine.build import cache
 from knarr.cri_runtime.engine.build.buildkit import options, remotes, session, support
 from knarr.cri_runtime.engine.build.buildkit.exporters import Exporters
@@ -35,7 +36,7 @@ from knarr.rpc.serving import new_server
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-VERSION = bk.Version(package="knarr", version="v0.13.0")
+VERSION = bk.Version(package="knarr", version=BUILDKIT_VERSION)
 """The oldest BuildKit version that has all the calls implemented here."""
 _ERRORS = (*EXPECTED_ERRORS, ImageError, grpc.aio.AioRpcError)
 """Expected build errors, which are reported to the client."""
