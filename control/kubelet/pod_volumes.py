@@ -132,7 +132,7 @@ class PodVolumes:
         set_ups = [
             self._set_up_claims(pod, claiming),
             self._set_up_projected(pod, projected),
-            *(self._try(pod, volume, self._sources()) for volume in others),
+            *(self._try(pod, volume, self._subject.sources()) for volume in others),
         ]
         results = await gather(set_ups)
         failures = {}
@@ -154,7 +154,7 @@ class PodVolumes:
         self.claimed |= claimed
         failures: dict[str, str] = {}
         for volume in volumes:
-            failures |= await self._try(pod, volume, replace(self._sources(), claimed=claimed))
+            failures |= await self._try(pod, volume, replace(self._subject.sources(), claimed=claimed))
         return failures
 
     def _acquire(self, pod: core.Pod, claimed: nfs.Claimed) -> None:
@@ -201,16 +201,13 @@ class PodVolumes:
         ]
         maps, secrets, tokens = await gather(fetches)
         return replace(
-            self._sources(),
+            self._subject.sources(),
             config_maps=maps,
             secrets=secrets,
             tokens=tokens,
             trust_bundles=await fetch_trust_bundles(client, volume),
             credentials=await self._certificates.of(pod, volume),
         )
-
-    def _sources(self) -> Sources:
-        return replace(self._subject.sources(), is_running=self._is_running())
 
     async def _try(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> dict[str, str]:
         """Set up or update one volume. Return ``{volume name: error message}`` on failure, or else an empty dict."""

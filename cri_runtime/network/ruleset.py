@@ -58,7 +58,6 @@ A node with a :class:`HostNetwork` has the address ``N``, and its bridge has ``G
 host, so it has this chain in place of ``hostports``. Its link gets the same marks as the bridge::
 
         chain node_address { ip daddr N dnat ip to ... map @hostports_at, @hostports
-                           ip daddr G dnat ip to ... map @hostports_at, @hostports
                            ip daddr N tcp dport 6443 dnat ip to API_SERVER   # only in a named cluster
                            ip daddr N th dport { KUBELET, 30000-32767 } dnat ip to G }  # the kubelet and the proxy
 
@@ -208,11 +207,8 @@ def _hostports(table: str, pods: IPv4Network, cluster: Sequence[IPv4Network]) ->
 
 
 def _node_address(table: str, host: HostNetwork, gateway: IPv4Address) -> list[Request]:
-    # Pods that an earlier release has started know the bridge's address as that of their node.
-    to_node, to_bridge = (
-        [*nft.match_ipv4(), *_network("destination", IPv4Network(address))] for address in (host.address, gateway)
-    )
-    rules = [*_to_pods(to_node), *_to_pods(to_bridge), *_to_host(to_node, host, gateway)]
+    to_node = [*nft.match_ipv4(), *_network("destination", IPv4Network(host.address))]
+    rules = [*_to_pods(to_node), *_to_host(to_node, host, gateway)]
     return _translation(table, NODE_ADDRESS, rules)
 
 

@@ -45,7 +45,7 @@ class Termination:
     def __init__(self, loop: Loop, container: Container, execs: list[Exec]) -> None:
         self._container = container
         default: Stop = {"name": "", "signal": signal.SIGTERM, "plan": {"grace_s": stop_plan.DEFAULT_GRACE_S}}
-        stop = container.spec.get("stop") or default  # absent if an earlier release created the container
+        stop = container.spec.get("stop") or default  # a build step has none
         self.name = stop["name"]
         self._signal = stop["signal"]
         self._plan = stop["plan"]

@@ -53,8 +53,6 @@ class Sources:
     host_ip: str = ""
     node_name: str = ""
     keeps_id: bool = False
-    is_running: bool = False
-    """Whether containers of the pod may have its volumes mounted."""
     pod_ips: tuple[str, ...] = ()
     allocatable: Mapping[str, str] = field(default_factory=dict)
     env_files: Mapping[tuple[str, str], bytes] = field(default_factory=dict)

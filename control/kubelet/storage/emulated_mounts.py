@@ -39,7 +39,6 @@ class EmulatedMounts:
         size_bytes: int,
         mode: int,
         ownership: Ownership,
-        is_in_use: bool = False,
         shm_bytes: int = 0,
     ) -> Path:
         path = pod_dir / self._name / "volumes" / name

@@ -34,13 +34,12 @@ class NodeMounts(Protocol):
         size_bytes: int,
         mode: int,
         ownership: Ownership,
-        is_in_use: bool = False,
         shm_bytes: int = 0,
     ) -> Path:
         """Return the directory of a volume whose files are lost when it is released, creating it if necessary.
 
-        A size of 0 selects the default. ``is_in_use`` says that running containers may have mounted the volume. If the
-        volume is a container's /dev/shm, ``shm_bytes`` is the space that it is expected to need.
+        A size of 0 selects the default. If the volume is a container's /dev/shm, ``shm_bytes`` is the space that it is
+        expected to need.
         """
 
     def pin(self, pod_dir: Path, key: str, volume: str, path: str) -> Path:
@@ -70,15 +69,12 @@ class KernelMounts:
         size_bytes: int,
         mode: int,
         ownership: Ownership,
-        is_in_use: bool = False,
         shm_bytes: int = 0,
     ) -> Path:
         path = pod_dir / "volumes" / name
         if is_mounted(path):
             return path
         if (path / DATA).is_symlink():  # an earlier version has written the files to the disk
-            if is_in_use:
-                return path  # the containers would not see a new mount, and so would miss the next token
             remove_tree(path)
         path.mkdir(parents=True, exist_ok=True)
         mount_tmpfs(path, size_bytes, mode, *PRIVILEGES.owner(*ownership.ids()))

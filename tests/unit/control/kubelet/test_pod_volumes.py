@@ -154,19 +154,16 @@ async def test_a_changed_annotation_reaches_the_volume_before_any_container_runs
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("is_running", [True, False])
-async def test_secrets_of_an_earlier_version_move_to_memory_once_no_container_has_them(
-    node, pod, state, container, is_running
-):
+async def test_secrets_of_an_earlier_version_move_to_memory_once_no_container_has_them(node, pod, state, container):
     web = pod(mounting(tls="/tls"), volumes=[{"name": "tls", "secret": {"secretName": "tls"}}])
     await node.client.create(core.Secret(metadata={"name": "tls", "namespace": "default"}, data={"key": b"new"}))
     path = node.directory / "tls"
     path.mkdir(parents=True)
     write_files(path, [File("key", b"old", 0o644)], Ownership())
-    await node.start(web, state(container("main", "running" if is_running else "exited"))).mount(web)
-    assert ((path / "key").read_text(), is_in_memory(path)) == ("new", not is_running)
+    await node.start(web, state(container("main", "exited"))).mount(web)
+    assert ((path / "key").read_text(), is_in_memory(path)) == ("new", True)
     Volumes(node.directory.parents[1]).unmount("u1")
-    assert any(path.iterdir()) is is_running
+    assert not any(path.iterdir())
 
 
 @pytest.mark.parametrize(
