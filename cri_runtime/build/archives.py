@@ -57,15 +57,18 @@ def unpack_archive(
     return opened.enter_context(LayerTree(scratch))
 
 
-def decompress(file: BinaryIO) -> BinaryIO:
+def decompress(file: BinaryIO | ChunkReader) -> BinaryIO:
     """Decompress bzip2 and xz, which ADD supports and layers do not. Other files are returned unchanged."""
-    head = file.read(tarfile.BLOCKSIZE)
-    file.seek(0)
+    if isinstance(file, ChunkReader):
+        head = file.peek(tarfile.BLOCKSIZE)
+    else:
+        head = file.read(tarfile.BLOCKSIZE)
+        file.seek(0)
     if head.startswith(magic.BZIP2) and not is_header(head):  # a plain archive starts with a file name
         return cast(BinaryIO, bz2.BZ2File(file))
     if head.startswith(magic.XZ):
         return cast(BinaryIO, lzma.LZMAFile(file))
-    return file
+    return cast(BinaryIO, file)
 
 
 def _is_archive(open_file: OpenFile) -> bool:

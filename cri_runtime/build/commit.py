@@ -4,11 +4,12 @@ Both add one layer at most, and accept the instructions of a Dockerfile that cha
 """
 
 import lzma
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from tarfile import BLOCKSIZE
+from typing import BinaryIO
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.archives import decompress
@@ -19,8 +20,8 @@ from knarr.cri_runtime.build.new_layer import new_layer
 from knarr.cri_runtime.build.state import DEFAULT_PATH, MakeDirectory, StageState, apply
 from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader
-from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.layers.layer import decompressed_chunks
+from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.manifest import (
     EPOCH,
     Descriptor,
@@ -33,10 +34,12 @@ from knarr.cri_runtime.images.oci.manifest import (
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.upload import read_upload
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.users import user_in_layers
 from knarr.formats import go_json
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES
 from knarr.trees.tar_reader import is_header
 
@@ -88,13 +91,20 @@ async def commit(
         return await _add(store, config, layers, layer.written, " ".join(config.cmd or ()), new, names)
 
 
-async def import_archive(store: ImageStore, archive: Path, platform: Platform, new: NewImage) -> Image:
+async def import_archive(
+    store: ImageStore, archive: AsyncIterable[bytes] | Path, platform: Platform, new: NewImage
+) -> Image:
     """Add an image whose only layer is a tar archive, compressed or not. Raises ImageError, OSError."""
     names = new.names
     config = apply_changes(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes)
     async with store.holding():
-        layer = await in_thread(_copy_archive, store, archive)
-        return await _add(store, config, [], layer, "", new, names)
+        async with new_layer(store, []) as layer:
+            if isinstance(archive, Path):
+                with await in_thread(archive.open, "rb") as file:
+                    await in_thread(layer.copy, _tar_in(file))
+            else:
+                await read_upload(archive, lambda stream: layer.copy(_tar_in(stream)))
+        return await _add(store, config, [], layer.written, "", new, names)
 
 
 def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
@@ -128,17 +138,14 @@ def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
         raise ImageInputError(f"the config of the commit is not JSON: {err}") from err
 
 
-def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
+def _tar_in(archive: BinaryIO | ChunkReader) -> Iterator[bytes]:
+    """Yield the uncompressed content of an archive. Raises InvalidArchive."""
     try:
-        with (
-            archive.open("rb") as file,
-            LayerReader(decompress(file)) as reader,
-            LayerWriter(store.blobs, is_reproducible=False) as writer,
-        ):
-            head = reader.peek(BLOCKSIZE)
-            if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
-                raise InvalidArchive(_NO_ARCHIVE)
-            return writer.commit(iter(lambda: reader.read(CHUNK_BYTES), b""))
+        reader = ChunkReader(decompressed_chunks(decompress(archive)))
+        head = reader.peek(BLOCKSIZE)
+        if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
+            raise InvalidArchive(_NO_ARCHIVE)
+        yield from iter(lambda: reader.read(CHUNK_BYTES), b"")
     except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
         if getattr(err, "errno", None):  # the disk has failed; bz2 raises OSError without a number
             raise

@@ -4,7 +4,7 @@ Each entry goes to the compressor and to the unpacker at the same time. So the s
 another node gets from the blob, although the blob is never read.
 """
 
-from collections.abc import AsyncIterator, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from itertools import chain
@@ -14,8 +14,9 @@ from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.layers.unpack import Usage, unpack
 from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
-from knarr.cri_runtime.images.oci.manifest import chain_ids
+from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor, chain_ids
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import SECOND_NS, Entry
 from knarr.trees.pack import tee
 
@@ -48,6 +49,22 @@ class NewLayer:
         with closing(entries):
             if first := next(entries, None):
                 self._write(chain([first], entries), count, donor)
+
+    def copy(self, tar: Iterable[bytes]) -> None:
+        """Use a tar archive as the layer, without compressing it. Blocks. Raises UnsafeLayer, OSError."""
+
+        def stored() -> Iterator[bytes]:
+            for chunk in tar:
+                blob.write(chunk)
+                yield chunk
+
+        with self._store.blobs.writer() as blob:
+            chunks = stored()
+            self.usage = unpack(ChunkReader(chunks), self._directory, self._lower, self._store.snapshots.limits)
+            for _ in chunks:  # the padding after the end marker belongs to the diff ID too
+                pass
+            digest = blob.commit()
+            self.written = WrittenLayer(Descriptor(OCI_LAYER, digest, blob.size), digest)
 
     def discard(self) -> None:
         """Discard the layer that was written. The next garbage collection removes its blob."""

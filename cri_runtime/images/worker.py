@@ -17,8 +17,9 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, TextIO
+from typing import Any, BinaryIO, TextIO, cast
 
+from knarr.cri_runtime.images.content.growing import GrowingBlob
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import AHEAD, LayerReader
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
@@ -61,8 +62,9 @@ def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict
 
     try:
         path = Path(job["blob"])
-        ahead = AHEAD if path.stat().st_size >= THREAD_BYTES_MIN else 0
-        with ReportingReader(path.open("rb"), on_read) as blob, LayerReader(blob, ahead) as reader:
+        ahead = AHEAD if job["partial"] or path.stat().st_size >= THREAD_BYTES_MIN else 0
+        file = cast(BinaryIO, GrowingBlob(Path(job["partial"]), path)) if job["partial"] else path.open("rb")
+        with ReportingReader(file, on_read) as blob, LayerReader(blob, ahead) as reader:
             # Other workers and the decompression already use the other cores, so a helper is not worth its memory.
             usage = unpack(reader, Path(job["target"]), below, Limits(**job["limits"]), may_start_helper=False)
             return {**asdict(usage), "diff_id": reader.diff_id()}

@@ -350,12 +350,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         await stream_progress(context, operation)
 
     async def _load(self, requests: AsyncIterator[pb.Chunk], report: Report) -> list[str]:
-        scratch = self._store.blobs.scratch()
-        try:
-            await _spool(scratch, (message.data async for message in requests))
-            return await archive.load(self._store, scratch, report)
-        finally:
-            scratch.unlink(missing_ok=True)
+        return await archive.load(self._store, (message.data async for message in requests), report)
 
     @translate_image_errors
     async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
@@ -375,18 +370,13 @@ class Images(images_pb2_grpc.ImagesServicer):
         if first.WhichOneof("message") != "start":
             raise ImageInputError("the first message of Import must be start")
         start = first.start
-        blobs = self._store.blobs
-        scratch = blobs.scratch()
-        try:
-            await _spool(scratch, (message.archive async for message in requests))
-            platform = Platform.parse(start.platform) if start.platform else Platform.host()
-            async with self._store.holding():
-                source = blobs.path((await self._builder.download(start.url)).digest) if start.url else scratch
-                return image_message(
-                    self._store, await import_archive(self._store, source, platform, to_new_image(start.image))
-                )
-        finally:
-            scratch.unlink(missing_ok=True)
+        platform = Platform.parse(start.platform) if start.platform else Platform.host()
+        source: AsyncIterator[bytes] | Path = (message.archive async for message in requests)
+        async with self._store.holding():
+            if start.url:
+                source = self._store.blobs.path((await self._builder.download(start.url)).digest)
+            image = await import_archive(self._store, source, platform, to_new_image(start.image))
+            return image_message(self._store, image)
 
     @translate_image_errors
     async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:

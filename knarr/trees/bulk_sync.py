@@ -33,6 +33,7 @@ THREADS = 16
 """The number of threads that call fsync. Concurrent calls share journal commits and disk cache flushes."""
 PATH_LENGTH_MAX = 4096
 SYNC_FILE_RANGE_WRITE = 2
+WRITE_AHEAD_BYTES = 16 << 20
 CLOCK_TICK_NS = 2 * 10**9
 """How far a file's timestamps may lag behind the clock, on the coarsest file system."""
 
@@ -84,7 +85,7 @@ def sync_paths(root: int, paths: Sequence[str]) -> None:
     The paths are resolved inside ``root``, which may be a running container's root. Special and missing files are
     skipped.
     """
-    _apply(_start_writing, root, paths)
+    _apply(start_writing, root, paths)
     if len(paths) < MANY_FILES:
         _apply(fsync, root, paths)
         return
@@ -109,10 +110,16 @@ def _apply(action: Callable[[int], None], root: int, paths: Sequence[str]) -> No
                 raise
 
 
-def _start_writing(fd: int) -> None:
+def start_writing(fd: int) -> None:
     """Start writing a file's data to disk without waiting, which speeds up the following fsync."""
     with suppress(OSError):
         syscall("sync_file_range", fd, 0, 0, SYNC_FILE_RANGE_WRITE)
+
+
+def write_ahead(fd: int, size_bytes: int, added_bytes: int) -> None:
+    """Keep the disk busy while a large file grows, so that little is left for its fsync. Call it after each write."""
+    if size_bytes % WRITE_AHEAD_BYTES < added_bytes:
+        start_writing(fd)
 
 
 def _unwritten_bytes() -> int:

@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from knarr.installation import portable
 from knarr.linux.holes import copy_data
 from knarr.storage.files import write_all
+from knarr.trees.bulk_sync import write_ahead
 from knarr.trees.entry import CHUNK_BYTES, Entry, SparseContent
+
+_HUGE_BYTES = 32 << 20
 
 
 @dataclass(slots=True)
@@ -56,3 +59,5 @@ def write_content(fd: int, entry: Entry) -> None:
             os.ftruncate(fd, os.lseek(fd, len(piece), os.SEEK_CUR))
         else:
             write_all(fd, piece)
+            if entry.size >= _HUGE_BYTES and portable.LINUX:
+                write_ahead(fd, os.lseek(fd, 0, os.SEEK_CUR), len(piece))

@@ -24,6 +24,7 @@ from knarr.cri_runtime.images.errors import BlobNotFound, ContentMismatch, Inval
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.storage.files import make_directory, sync_directory
+from knarr.trees.bulk_sync import write_ahead
 
 ALGORITHMS = ("sha256", "sha512")
 PARTIAL_AGE_S_MAX = 24 * 3600
@@ -74,6 +75,7 @@ class BlobWriter:
             view = view[self._file.write(view) :]
         self._hasher.update(data)
         self.size += len(data)
+        write_ahead(self._file.fileno(), self.size, len(data))
         return len(data)
 
     def has(self, digest: Digest) -> bool:
@@ -127,6 +129,10 @@ class BlobStore:
         """The path of the blob, whether it exists or not."""
         return self._blobs / digest.algorithm / digest.hex
 
+    def partial_path(self, digest: Digest) -> Path:
+        """The path of the blob while it is being downloaded."""
+        return self._partial / f"{digest.algorithm}-{digest.hex}"
+
     def __contains__(self, digest: Digest) -> bool:
         return self.path(digest).exists()
 
@@ -161,7 +167,7 @@ class BlobStore:
         This blocks while the existing data is hashed, and does not verify that data. Only one writer may be open for
         each digest.
         """
-        path = self._partial / f"{digest.algorithm}-{digest.hex}"
+        path = self.partial_path(digest)
         self.writing.add(path)
         self._expire_partial()
         return BlobWriter(self, path, digest.algorithm, is_resumable=True)

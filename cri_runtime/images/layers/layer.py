@@ -3,6 +3,8 @@
 import zlib
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, BinaryIO
 lazy from compression import zstd
 lazy from concurrent.futures import ThreadPoolExecutor
@@ -75,37 +77,37 @@ class LayerReader(ChunkReader):
         return chunk
 
 
-def decompressed_chunks(blob: BinaryIO) -> Iterator[bytes]:
-    """Yield the content of a gzip, zstd or plain file. The iteration raises UnsafeLayer for a damaged one."""
-    head = blob.read(4)
-    blob.seek(0)
+def decompressed_chunks(blob: BinaryIO | ChunkReader) -> Iterator[bytes]:
+    """Yield the content of a gzip, zstd or plain stream. The iteration raises UnsafeLayer for a damaged one."""
+    head = blob.read(CHUNK_BYTES)
+    chunks = chain([head] if head else [], iter(partial(blob.read, CHUNK_BYTES), b""))
     if head.startswith(magic.GZIP):
-        return filter(None, _gunzip(blob))
+        return filter(None, _gunzip(chunks))
     if head.startswith(magic.ZSTD):
-        return _unzstd(blob)
-    return iter(lambda: blob.read(CHUNK_BYTES), b"")
+        return _unzstd(ChunkReader(chunks))
+    return chunks
 
 
-def _gunzip(blob: BinaryIO) -> Iterator[bytes]:
+def _gunzip(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Decompress every member of a gzip file in bounded steps, so that a small input cannot fill the memory."""
     engine = isal_zlib.decompressobj(zlib.MAX_WBITS | 16)
-    data = blob.read(CHUNK_BYTES)
+    data = next(chunks)
     try:
         while data or not engine.eof:
             if engine.eof:
                 data = data.lstrip(b"\0")  # padding after a member
-                if not data and not (data := blob.read(CHUNK_BYTES)):
+                if not data and not (data := next(chunks, b"")):
                     return
                 engine = isal_zlib.decompressobj(zlib.MAX_WBITS | 16)
             yield engine.decompress(data, CHUNK_BYTES << 1)
             data = engine.unused_data if engine.eof else engine.unconsumed_tail
-            if not data and not (data := blob.read(CHUNK_BYTES)) and not engine.eof:
+            if not data and not (data := next(chunks, b"")) and not engine.eof:
                 raise UnsafeLayer("the layer's gzip stream is truncated")
     except isal_zlib.error as err:  # type: ignore[misc]
         raise UnsafeLayer(f"the layer's gzip stream is corrupt: {err}") from err
 
 
-def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
+def _unzstd(blob: ChunkReader) -> Iterator[bytes]:
     limit: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _ZSTD_WINDOW_BITS_MAX}
     with zstd.ZstdFile(blob, options=limit) as stream:
         try:

@@ -33,7 +33,7 @@ import json
 import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -42,14 +42,15 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import ContentMismatch
-from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.layer_tree import owners_file
 from knarr.cri_runtime.images.layers.repair import file_bytes, repair, was_misread
-from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
+from knarr.cri_runtime.images.layers.unpack import Limits, Usage
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
-from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, SharedProgress, ignore_progress
-from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
+from knarr.cri_runtime.images.progress import Progress, Report, SharedProgress, ignore_progress
+from knarr.cri_runtime.images.storage import unpacking
+from knarr.cri_runtime.images.storage.unpacking import Download, StartCallback
+from knarr.cri_runtime.images.storage.worker_pool import Below, Job, Workers
 from knarr.linux.directories import remove_tree
 from knarr.linux.layer_formats import layer_format
 from knarr.storage.files import is_at, make_directory, replace_file, sync_directory
@@ -91,9 +92,6 @@ class Snapshot:
         if self.uses_ptrace == layer_format().is_overlay:  # the layer has another format
             return True
         return self.lacks_owners and not (layer_format().emulates_owners and self.records_owners)
-
-
-StartCallback = Callable[[], None]
 
 
 async def _already_unpacked() -> None:
@@ -246,6 +244,7 @@ class Snapshots:
         on_start: StartCallback = _do_nothing,
         verify: bool = False,
         report: Report = ignore_progress,
+        download: Download | None = None,
     ) -> Snapshot:
         """Unpack the blob ``layer`` into a snapshot, unless an intact snapshot already exists.
 
@@ -257,6 +256,7 @@ class Snapshots:
             on_start: called when unpacking has begun, or has turned out to be unnecessary.
             verify: whether to check an existing snapshot for damage, as a pull does.
             report: called in the event loop with the progress, even if a concurrent call does the unpacking.
+            download: the download of the blob, if it is still running. The pool of workers must then be open.
 
         To unpack the layers of an image in parallel, call this method for a layer only after the layer below it has
         begun to unpack. Otherwise, upper layers could occupy all worker processes while they wait for a lower layer.
@@ -264,6 +264,8 @@ class Snapshots:
         Raises UnsafeLayer, BlobNotFound, OSError, or ContentMismatch if the tar archive does not match ``diff_id``.
         """
         chain_id = chain[-1]
+        if download and (self.get(chain_id) or self.workers.download_slots.locked()):
+            await download.verified.wait()
         async with AsyncExitStack() as stack:
             report = stack.enter_context(self._progress.join(chain_id, layer, report))
             await stack.enter_async_context(self._locks(chain_id))
@@ -277,16 +279,21 @@ class Snapshots:
             if snapshot is None or is_misread or not (is_borrowed or await self._is_intact(snapshot, verify)):
                 self.fresh.add(chain_id)
                 async with self.scratch() as scratch:
-                    size = self._blobs.size(layer)
+                    size = download.size_bytes if download else self._blobs.size(layer)
 
                     def on_read(read_bytes: int) -> None:
-                        report(Progress(layer, "unpacking", read_bytes, size))
+                        if not download or download.verified.is_set():  # clients show one state for each layer
+                            report(Progress(layer, "unpacking", read_bytes, size))
 
                     job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self.limits or Limits(), on_read)
-                    is_large = self.workers.open and size >= _WORKER_BYTES_MIN
-                    usage, actual = await (self._unpack_in_process if is_large else _unpack_in_thread)(
-                        job, below, on_start
-                    )
+                    if download and not download.verified.is_set():
+                        job = replace(job, partial=self._blobs.partial_path(layer))
+                        work = unpacking.unpack_download(self.workers, job, below, on_start, download, diff_id)
+                    elif self.workers.open and size >= _WORKER_BYTES_MIN:
+                        work = unpacking.unpack_in_process(self.workers, job, below, on_start)
+                    else:
+                        work = unpacking.unpack_in_thread(job, below, on_start)
+                    usage, actual = await work
                     if actual != diff_id:
                         raise ContentMismatch(
                             f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}"
@@ -307,7 +314,7 @@ class Snapshots:
     async def scratch(self) -> AsyncIterator[Path]:
         """Yield an empty directory for unpacking a layer. It is removed afterwards, unless it became a snapshot."""
         directory = self._unpacking / secrets.token_hex(8)
-        _create_root(directory)
+        unpacking.create_root(directory)
         try:
             yield directory
         finally:
@@ -321,28 +328,6 @@ class Snapshots:
             self.fresh.add(chain_id)
             if not (self._borrow(chain_id) or self.get(chain_id)):  # ``ensure`` checks an existing one before its use
                 self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
-
-    async def _unpack_in_process(self, job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
-        """Unpack a layer in a worker process. Return its disk usage and diff ID."""
-        # The slot stays held during a retry. Otherwise a higher layer could take it and wait forever for this layer.
-        async with self.workers.slots:
-            on_start()
-            job.on_read(0)
-            return await self._run_with_retry(job, below)
-
-    async def _run_with_retry(self, job: Job, below: Below) -> tuple[Usage, Digest]:
-        """Run an unpack job, retrying once if the worker process is killed, for example by the OOM killer."""
-        try:
-            async with self.workers.one() as worker:
-                return await worker.unpack(job, below)
-        except WorkerLost as err:
-            log.warning(
-                "worker process lost, unpacking the layer again", extra={"layer": job.blob.name, "cause": str(err)}
-            )
-        await in_thread(_remove_trees, [job.target])
-        _create_root(job.target)
-        async with self.workers.one() as worker:
-            return await worker.unpack(job, below)
 
     def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
         return [self.path(chain_id) for chain_id in reversed(chain[:-1])]
@@ -423,29 +408,6 @@ def _try_lock(stack: ExitStack, directory: Path, mode: int) -> bool:
     except OSError:  # the file system has no such locks, so nothing can be borrowed from it
         return mode == fcntl.LOCK_EX
     return is_at(fd, directory)
-
-
-async def _unpack_in_thread(job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
-    """Unpack a layer in this process. Return its disk usage and diff ID."""
-    loop = asyncio.get_running_loop()
-
-    def on_read(read_bytes: int) -> None:
-        loop.call_soon_threadsafe(job.on_read, read_bytes)
-
-    def work() -> tuple[Usage, Digest]:
-        with ReportingReader(job.blob.open("rb"), on_read) as blob, LayerReader(blob) as reader:
-            return unpack(reader, job.target, job.lowers, job.limits), reader.diff_id()
-
-    on_start()  # it occupies no process, so it cannot block the layers above
-    await below()
-    job.on_read(0)
-    return await in_thread(work)
-
-
-def _create_root(path: Path) -> None:
-    """Create the root directory of a layer, whatever the umask."""
-    path.mkdir()
-    path.chmod(0o755)
 
 
 def _remove_trees(paths: Iterable[Path]) -> None:

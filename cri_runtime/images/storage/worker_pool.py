@@ -42,6 +42,8 @@ class Job:
     limits: Limits
     on_read: Callable[[int], None]
     """Receives the number of bytes of the blob that the worker has read so far."""
+    partial: Path | None = None
+    """The file into which the blob is being downloaded, if the blob is not complete yet."""
 
 
 class Workers:
@@ -50,6 +52,8 @@ class Workers:
     def __init__(self) -> None:
         self.slots = asyncio.Semaphore(min(os.cpu_count() or 1, _COUNT_MAX))
         """A semaphore that limits the number of busy workers. Acquire it before reserving a worker."""
+        self.download_slots = asyncio.Semaphore(_COUNT_MAX)
+        """Like ``slots``, for workers that follow a download. A slow registry must not delay other layers."""
         self._idle: list[_Worker] = []
         self._users = 0
 
@@ -107,7 +111,7 @@ class _Worker:
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
         paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
-        self._send({**paths, "limits": asdict(job.limits)})
+        self._send({**paths, "partial": str(job.partial or ""), "limits": asdict(job.limits)})
         while True:
             response = await self._receive()
             if "read_bytes" in response:

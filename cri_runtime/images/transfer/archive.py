@@ -7,16 +7,15 @@ file as a blob, then reads the index to find the images. A sweep removes the oth
 """
 
 import posixpath
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.content.blobs import ALGORITHMS
 from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import decompressed_chunks
 from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
@@ -47,7 +46,9 @@ from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer.upload import read_upload
 from knarr.formats import go_json, magic
+from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
 from knarr.trees.pack import pack
 from knarr.trees.tar_reader import chunks_of, read_tar
@@ -216,13 +217,13 @@ def _file(name: str, data: bytes) -> Entry:
 # --- loading
 
 
-async def load(store: ImageStore, archive: Path, report: Report = ignore_progress) -> list[str]:
-    """Load the images of a file into the store. Return their names, or the ids of images without a name.
+async def load(store: ImageStore, archive: AsyncIterable[bytes], report: Report = ignore_progress) -> list[str]:
+    """Load the images of an archive into the store. Return their names, or the ids of images without a name.
 
     Raises InvalidArchive, InvalidManifest, UnsafeLayer, ContentMismatch, OSError.
     """
     async with store.holding() as hold:
-        files = await in_thread(_ingest, store, archive)
+        files = await read_upload(archive, lambda stream: _ingest(store, stream))
         stored_layers = {layer.chain_id: layer.descriptor for image in store.images() for layer in image.layers}
         await hold([*stored_layers, *(layer.digest for layer in stored_layers.values())])
         loaded: list[str] = []
@@ -267,22 +268,21 @@ class _Files:
         return self.blobs.get(path)
 
 
-def _ingest(store: ImageStore, archive: Path) -> _Files:
+def _ingest(store: ImageStore, archive: ChunkReader) -> _Files:
     blobs: dict[str, Digest] = {}
     links: dict[str, str] = {}
-    with archive.open("rb") as file, LayerReader(file) as reader:
-        try:
-            for entry in read_tar(reader):
-                name = posixpath.normpath(entry.name)
-                if entry.type in (SYMLINK, HARD_LINK):
-                    base = posixpath.dirname(name) if entry.type == SYMLINK else ""
-                    links[name] = posixpath.join(base, entry.linkname)
-                elif entry.type == FILE:
-                    blobs[name] = _ingest_file(store, entry)
-                if len(blobs) + len(links) > _ENTRIES_MAX:
-                    raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
-        except (BadArchive, UnsafeLayer) as err:
-            raise InvalidArchive(f"this is not an image archive: {err}") from err
+    try:
+        for entry in read_tar(ChunkReader(decompressed_chunks(archive))):
+            name = posixpath.normpath(entry.name)
+            if entry.type in (SYMLINK, HARD_LINK):
+                base = posixpath.dirname(name) if entry.type == SYMLINK else ""
+                links[name] = posixpath.join(base, entry.linkname)
+            elif entry.type == FILE:
+                blobs[name] = _ingest_file(store, entry)
+            if len(blobs) + len(links) > _ENTRIES_MAX:
+                raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
+    except (BadArchive, UnsafeLayer) as err:
+        raise InvalidArchive(f"this is not an image archive: {err}") from err
     return _Files(blobs, links)
 
 

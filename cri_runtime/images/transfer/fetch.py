@@ -27,12 +27,15 @@ from knarr.cri_runtime.images.oci.manifest import (
 )
 from knarr.cri_runtime.images.progress import Progress, Report, SharedProgress, ignore_progress
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
+from knarr.cri_runtime.images.storage.unpacking import Download
 from knarr.cri_runtime.images.transfer.cached_pulls import CachedPulls, Resolved
 from knarr.cri_runtime.images.transfer.download import download
 from knarr.cri_runtime.images.transfer.referrers import list_referrers
 
 ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
 _PARALLEL = 3
+_FOLLOWED_BYTES_MIN = 8 << 20
+"""The minimum size of a blob that is unpacked while it downloads."""
 OUTAGE_S = 60.0
 """How long a pull waits for a registry that has stopped responding. For comparison, Docker waits 50 seconds."""
 _REFERRER_DEPTH_MAX = 5
@@ -72,18 +75,25 @@ class Fetcher:
     async def content(self, resolved: Resolved, report: Report) -> None:
         """Download an image's config and layers, and unpack the layers.
 
-        A layer is unpacked as soon as it has arrived and the layer below it has begun to unpack.
+        A layer is unpacked as soon as it has arrived and the layer below it has begun to unpack. For a large layer, it
+        is enough that its first bytes have arrived.
         """
         slots = asyncio.Semaphore(_PARALLEL)
         document = resolved.document
         await self.blob(resolved.remote, document.config, ignore_progress)
         config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
         chain = chain_ids(config.diff_ids)
-        arrived, started, done = ([asyncio.Event() for _ in document.layers] for _ in range(3))
+        readable, arrived, started, done = ([asyncio.Event() for _ in document.layers] for _ in range(4))
 
         async def fetch(number: int, layer: Descriptor) -> None:
+            def observe(progress: Progress) -> None:
+                if progress.status == "downloading" and layer.size >= _FOLLOWED_BYTES_MIN:
+                    readable[number].set()
+                report(progress)
+
             async with slots:
-                await self.blob(resolved.remote, layer, report)
+                await self.blob(resolved.remote, layer, observe)
+            readable[number].set()
             arrived[number].set()
 
         async def unpack(number: int, layer: Descriptor) -> None:
@@ -91,7 +101,7 @@ class Fetcher:
                 for event in done[:number]:
                     await event.wait()
 
-            await arrived[number].wait()
+            await readable[number].wait()
             if number:
                 await started[number - 1].wait()
             await self._store.snapshots.ensure(
@@ -102,6 +112,7 @@ class Fetcher:
                 started[number].set,
                 verify=True,
                 report=report,
+                download=Download(layer.size, arrived[number]),
             )
             done[number].set()
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.uploads import uploaded
 
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidArchive, InvalidManifest
 from knarr.cri_runtime.images.oci.digest import Digest
@@ -34,7 +35,7 @@ async def test_saved_images_load_as_they_were(
     two = await add(layers=[tar(e("a", b"1")), tar(e("b", b"2"))], cmd=("x",))
     path = save(store, tmp_path / "x.tar", "one", "uno:v1", two.id, docker=docker)
     other = ImageStore(tmp_path / "other")
-    names = await archive.load(other, path)
+    names = await archive.load(other, uploaded(path))
     assert names == ["docker.io/library/one:latest", "docker.io/library/uno:v1", two.id]
     assert other.get("one") == one
     assert other.get(two.id) == two
@@ -45,9 +46,9 @@ async def test_saving_by_name_keeps_only_that_tag_and_saving_by_id_keeps_none(
 ) -> None:
     image = await add("docker.io/library/one:latest", "docker.io/library/uno:v1")
     other = ImageStore(tmp_path / "other")
-    await archive.load(other, save(store, tmp_path / "x.tar", "uno:v1"))
+    await archive.load(other, uploaded(save(store, tmp_path / "x.tar", "uno:v1")))
     assert other.get(image.id).repo_tags == ("docker.io/library/uno:v1",)
-    assert await archive.load(other, save(store, tmp_path / "x.tar", image.id)) == [image.id]
+    assert await archive.load(other, uploaded(save(store, tmp_path / "x.tar", image.id))) == [image.id]
 
 
 async def test_the_same_images_give_the_same_archive(store: ImageStore, add: Make, tmp_path: Path) -> None:
@@ -67,7 +68,7 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
             e("manifest.json", json.dumps(manifest).encode()),
         ):
             out.addfile(info, io.BytesIO(data))
-    assert await archive.load(store, tmp_path / "old.tar.gz") == ["docker.io/library/old:v1"]
+    assert await archive.load(store, uploaded(tmp_path / "old.tar.gz")) == ["docker.io/library/old:v1"]
     assert len(await store.lower_dirs("old:v1")) == 2
 
 
@@ -81,12 +82,12 @@ async def test_an_archive_may_omit_the_layers_that_the_store_has(
     thin = tmp_path / "thin.tar"
     thin.write_bytes(tar(e("empty.tar", b""), e("top.tar", top), e("c.json", config), e("manifest.json", manifest)))
     with pytest.raises(InvalidArchive):
-        await archive.load(store, thin)
+        await archive.load(store, uploaded(thin))
     base = await add(layers=[lower])
-    await archive.load(store, thin)
+    await archive.load(store, uploaded(thin))
     await store.remove(base.id)
     other = ImageStore(tmp_path / "other")  # the image must be complete, so that it can be saved or pushed
-    await archive.load(other, save(store, tmp_path / "whole.tar", "thin:1"))
+    await archive.load(other, uploaded(save(store, tmp_path / "whole.tar", "thin:1")))
     assert [[file.name for file in layer.iterdir()] for layer in await other.lower_dirs("thin:1")] == [["b"], ["a"]]
 
 
@@ -112,7 +113,7 @@ async def test_an_invalid_archive_is_refused(
 ) -> None:
     (tmp_path / "x.tar").write_bytes(tar(*(e(name, data) for name, data in entries.items())))
     with pytest.raises(InvalidArchive, match=says):
-        await archive.load(store, tmp_path / "x.tar")
+        await archive.load(store, uploaded(tmp_path / "x.tar"))
     assert store.images() == []
     await store.sweep()
     assert store.usage().used_bytes == 0
@@ -125,13 +126,13 @@ async def test_fields_of_the_wrong_type_are_reported(
     manifest = json.dumps([{"Config": "c.json", field: 5}]).encode()
     (tmp_path / "x.tar").write_bytes(tar(e("c.json", b"{}"), e("manifest.json", manifest)))
     with pytest.raises(InvalidManifest, match=f"{field} is not a list"):
-        await archive.load(store, tmp_path / "x.tar")
+        await archive.load(store, uploaded(tmp_path / "x.tar"))
 
 
 async def test_random_bytes_are_refused(store: ImageStore, tmp_path: Path) -> None:
     (tmp_path / "noise").write_bytes(os.urandom(5000))
     with pytest.raises(InvalidArchive, match="not an image archive"):
-        await archive.load(store, tmp_path / "noise")
+        await archive.load(store, uploaded(tmp_path / "noise"))
 
 
 @pytest.mark.parametrize("name", ["pinned:1", "pinned:1@{}", "pinned@{}"])
@@ -150,7 +151,7 @@ async def test_a_loaded_image_keeps_the_digest_of_its_index_on_every_node(
     files |= {"oci-layout": b"{}", "index.json": json.dumps({"manifests": [entry]}).encode()}
     (path := tmp_path / "x.tar").write_bytes(tar(*(e(*file) for file in files.items())))
     for node in ("first", "second"):
-        names = await archive.load(ImageStore(tmp_path / node), path)
+        names = await archive.load(ImageStore(tmp_path / node), uploaded(path))
         restarted = ImageStore(tmp_path / node)
         await restarted.sweep()
         assert restarted.get(f"pinned@{digest}").id == restarted.get(f"pinned:2@{digest}").id == image.id

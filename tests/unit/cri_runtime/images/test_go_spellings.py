@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.uploads import uploaded
 
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.settings import merge_image_config
@@ -91,7 +92,7 @@ async def test_a_docker_archive_may_use_any_case(store: ImageStore, tmp_path: Pa
             info = tarfile.TarInfo(name)
             info.size = len(data)
             archive.addfile(info, io.BytesIO(data))
-    await load(store, tmp_path / "app.tar")
+    await load(store, uploaded(tmp_path / "app.tar"))
     assert ImageStore(store.root).get("app:1").config.user == "1234"
 
 

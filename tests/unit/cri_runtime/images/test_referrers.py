@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
+from support.uploads import uploaded
 
 from knarr.cri_runtime.images.client.hosts import Registries, Settings
 from knarr.cri_runtime.images.client.remote import Session
@@ -161,7 +162,7 @@ async def test_referrers_and_artifacts_survive_save_and_load(store: ImageStore, 
         chosen = archive.select_for_save(store, ["one:v1", "chart:v1"][:names], referrers)
         path.write_bytes(b"".join(archive.save(store, chosen, docker=False)))
         other_store = ImageStore(tmp_path / f"loaded-{referrers}")
-        loaded = await archive.load(other_store, path)
+        loaded = await archive.load(other_store, uploaded(path))
         actual = digests(other_store.referrers("one:v1"))
         assert actual == ({one.contents.digest, one.signature.digest} if referrers else set())
         if referrers:
@@ -220,7 +221,7 @@ async def test_an_image_may_be_a_referrer_of_another(
         b"".join(archive.save(other_store, archive.select_for_save(other_store, [one], referrers=True), docker=False))
     )
     loaded = ImageStore(tmp_path / "loaded")
-    await archive.load(loaded, path)
+    await archive.load(loaded, uploaded(path))
     assert digests(loaded.referrers(one)) == {about.digest}
     assert len(loaded.images()) == 1
 
