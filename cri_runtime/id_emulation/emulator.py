@@ -8,7 +8,6 @@ import os
 import select
 import socket
 from contextlib import suppress
-from functools import partial
 
 from knarr.cri_runtime.id_emulation.files import mount_id
 from knarr.cri_runtime.id_emulation.kernel import KernelFiles, KernelIpc, KernelProcesses, KernelSockets
@@ -16,12 +15,12 @@ from knarr.cri_runtime.id_emulation.mounts import MountedContainer, Mounts
 from knarr.cri_runtime.id_emulation.paths import Entered, KernelPaths
 from knarr.cri_runtime.id_emulation.tracer import PodTracer
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.linux.seccomp_notify import Listener, install_listener
+from knarr.cri_runtime.linux.seccomp_notify import install_listener
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
-from knarr.cri_runtime.syscalls import server, table
+from knarr.cri_runtime.syscalls import notifications, server, table
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.peers import Peers
-from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Unknown
+from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.linux import procfs
 from knarr.linux.constants import O_PATH
@@ -81,7 +80,7 @@ def join(process: Mapping[str, object], settings: Emulation, emulator: int) -> N
         except OSError as err:
             raise OSError(err.errno, _OTHER_LISTENER) if err.errno == errno.EBUSY else err from None
         with Held(listener):
-            server.join(sock, process, listener, mounts=settings["mounts"])
+            server.join(sock, process, [listener], mounts=settings["mounts"])
     # Wait until the emulator is tracing this process, so that it misses no fork. getuid(2) is intercepted, and
     # therefore blocks until then.
     os.getuid()
@@ -95,7 +94,8 @@ class _Pod:
         self._ipc = KernelIpc()
         self.server = server.Server(sock, self._tracer, self._admit)
 
-    def _admit(self, pid: int, credentials: Credentials, fd: int, fields: dict[str, Any]) -> None:
+    def _admit(self, pid: int, credentials: Credentials, fds: list[int], fields: dict[str, Any]) -> None:
+        (fd,) = fds
         try:
             mounts = _read_mounts(pid, fields["mounts"])
             paths = KernelPaths(mounts, self._entered)
@@ -103,61 +103,24 @@ class _Pod:
             container = MountedContainer(paths, KernelFiles(), processes, KernelSockets(), is_native=True)
             container.mounts = mounts
             thread = Thread(pid, credentials, container, self._threads)
-            callback = partial(self._on_listener, fd, Listener(fd), thread.child(pid))
+            first, threads = thread.child(pid), self._threads
             thread.is_set_up = False
             self._tracer.attach(thread)
         except OSError:  # the process was killed
             os.close(fd)
         else:
-            self.server.watch(fd, callback)
-
-    def _on_listener(self, fd: int, listener: Listener, first: Thread, events: int) -> None:
-        if not events & select.POLLIN:
-            if events & select.POLLHUP:  # the last process that used this listener has exited
-                self.server.close(fd)
-            return
-        try:
-            call, tid, number, architecture, *args = listener.receive()
-        except FileNotFoundError:  # a signal has canceled the call
-            return
-        thread = None
-        result: Result = None
-        try:
-            thread = self._threads.traced.get(tid) or self._threads.inherit(tid, first)
-            handler = _HANDLERS[architecture].get(number)
-            if thread.unanswered and thread.unanswered[:2] == (number, args):  # otherwise a signal handler is calling
-                result, thread.unanswered = thread.unanswered[2], None
-            elif handler and ((thread.is_set_up and thread.is_emulated) or handler in _UNCONDITIONAL):
-                result = handler(thread, *args)
-        except OSError as err:
-            result = -(err.errno or errno.EIO)
-        except Unknown:
-            pass
-        assert result is None or isinstance(result, (int, NewDescriptor))
-        try:
-            _answer(listener, call, result)
-        except FileNotFoundError:
-            # Before Linux 5.19, a signal can cancel a call that the emulator has already executed. The thread then
-            # repeats the call. Save the result for that repetition, because a second mkdir(2) would fail.
-            if thread and result is not None:
-                thread.unanswered = number, args, result
+            notifications.serve(
+                self.server, fd, lambda tid: threads.traced.get(tid) or threads.inherit(tid, first), _run
+            )
 
 
-def _answer(listener: Listener, call: int, result: int | NewDescriptor | None) -> None:
-    if result is None:
-        listener.execute(call)
-    elif isinstance(result, int):
-        listener.respond(call, result)
-    else:
-        try:
-            listener.respond_with_file(call, result.fd, bool(result.flags & os.O_CLOEXEC))
-        except ProcessLookupError:
-            raise FileNotFoundError from None
-        except OSError as err:
-            if err.errno != errno.ENOENT:  # another thread has taken the last descriptor
-                with suppress(OSError):
-                    result.undo()
-            listener.respond(call, -(err.errno or errno.EIO))
+def _run(thread: Thread, number: int, architecture: int, args: list[int]) -> notifications.Answer:
+    handler = _HANDLERS[architecture].get(number)
+    if not (handler and ((thread.is_set_up and thread.is_emulated) or handler in _UNCONDITIONAL)):
+        return None
+    result = handler(thread, *args)
+    assert result is None or isinstance(result, (int, NewDescriptor))
+    return result
 
 
 def _read_mounts(pid: int, kinds: dict[str, str]) -> Mounts:

@@ -17,6 +17,7 @@ from knarr.cri_runtime.syscalls.handlers.sockets import PEER, UNIX
 from knarr.cri_runtime.syscalls.model.credentials import mask_of, require
 from knarr.cri_runtime.syscalls.peers import CLIENT, SERVER
 from knarr.cri_runtime.syscalls.programs import privileges_of
+from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import compat, procfs
@@ -47,6 +48,9 @@ class KernelFiles:
 
     def make_regular(self, path: bytes, flags: int, mode: int) -> int:
         return os.open(path, flags | os.O_EXCL, mode)
+
+    def adopt(self, directory: KernelFile, new: NewDescriptor) -> NewDescriptor:
+        return new
 
     def execute(self, file: KernelFile, name: bytes, argv: int, envp: int) -> None:
         thread = file.thread

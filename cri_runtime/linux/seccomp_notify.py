@@ -20,16 +20,17 @@ _RESPONSE = struct.Struct("<QqiI")
 _DESCRIPTOR = struct.Struct("<QIIII")
 
 
-def install_listener(program: bytes) -> int:
+def install_listener(program: bytes, must_wait: bool = False) -> int:
     """Install a seccomp filter, and return the file descriptor of its listener. Raises OSError.
 
-    The error is EBUSY if the process already has a filter with a listener.
+    The error is EBUSY if the process already has a filter with a listener. With ``must_wait``, it is EINVAL if a
+    signal could interrupt a call that the listener has received.
     """
     try:
         # _WAIT_KILLABLE (Linux 5.19) keeps signals from interrupting a system call that the listener has received.
         return install_filter(program, _NEW_LISTENER | _WAIT_KILLABLE)
     except OSError as err:
-        if err.errno != errno.EINVAL:
+        if must_wait or err.errno != errno.EINVAL:
             raise
         return install_filter(program, _NEW_LISTENER)
 
@@ -73,13 +74,18 @@ class Listener:
         """Skip the call, and make it return ``result``, which may be a negated errno."""
         fcntl.ioctl(self.fd, _SEND, _RESPONSE.pack(call, result, 0, 0))
 
-    def respond_with_file(self, call: int, fd: int, closes_on_exec: bool) -> None:
-        """Skip the call, and make it return a copy of the descriptor ``fd``."""
+    def add_file(self, call: int, fd: int, closes_on_exec: bool, responds: bool) -> int | None:
+        """Give the caller a copy of the descriptor ``fd``, and return the copy's number for :meth:`respond`.
+
+        If ``responds`` is true and the kernel can respond in the same step (Linux 5.14), return None instead.
+        """
         flags = os.O_CLOEXEC if closes_on_exec else 0
-        try:
-            fcntl.ioctl(self.fd, _ADDFD, _DESCRIPTOR.pack(call, _ADD_AND_SEND, fd, 0, flags))
-        except OSError as err:
-            if err.errno != errno.EINVAL:
-                raise
-            # Before Linux 5.14, adding the descriptor and responding are two separate requests.
-            self.respond(call, fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags))))
+        if responds:
+            try:
+                fcntl.ioctl(self.fd, _ADDFD, _DESCRIPTOR.pack(call, _ADD_AND_SEND, fd, 0, flags))
+            except OSError as err:
+                if err.errno != errno.EINVAL:
+                    raise
+            else:
+                return None
+        return fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags)))

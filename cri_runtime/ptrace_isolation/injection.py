@@ -9,16 +9,19 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
+from knarr.cri_runtime.ptrace_isolation import fast_calls, handover
 from knarr.cri_runtime.syscalls import signals
-from knarr.cri_runtime.syscalls.handlers.opening import O_TMPFILE
+from knarr.cri_runtime.syscalls.notifications import Answer
 from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
 from knarr.cri_runtime.syscalls.table import Handler
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.cri_runtime.syscalls.tracer import OPTIONS, Tracer
-from knarr.linux.constants import AT_FDCWD
 
 NUMBERS = numbers_of(ptrace.MACHINE)
-_CREATING = os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | O_TMPFILE | os.O_DIRECTORY
+_NOTIFIED = fast_calls.NUMBERS if ptrace.IS_X86 else frozenset()
+
+type _Call = tuple[int, list[int]]
+"""The number and the arguments of a system call."""
 
 
 class _Operation:
@@ -38,14 +41,24 @@ class _Operation:
         self.instruction: int | None = None
         """The program's original code at the place where the tracer has put a system call instruction after an exec."""
 
+    def inject(self, tid: int, call: _Call) -> None:
+        """Make the thread, which is between two system calls, execute ``call`` when it resumes."""
+        self.is_inside = False
+        self.number, args = call
+        if self.mask is None:
+            self.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
+        self.registers.make_call(self.number, args, self.instruction is not None)
+
 
 class InjectingTracer(Tracer):
     """A tracer that calls ``handlers``, which are keyed by system call name, and runs the calls that they yield."""
 
     def __init__(self, threads: Threads, handlers: Mapping[str, Handler]) -> None:
-        super().__init__(threads, signals.Signals({}))
+        super().__init__(threads, signals.Signals({}, _NOTIFIED))
         self._handlers = {NUMBERS[name]: handler for name, handler in handlers.items() if name in NUMBERS}
         self._operations: dict[int, _Operation] = {}
+        self._diverted: dict[int, tuple[Steps, _Call]] = {}
+        """The steps of each thread whose notification has turned out to need ptrace, and the first call of these."""
         self._executing: set[int] = set()
         """The threads that have a new program, and whose next stop is the end of their execve(2)."""
         self._errands: dict[int, list[Steps]] = {}
@@ -68,16 +81,48 @@ class InjectingTracer(Tracer):
         with suppress(OSError):  # the thread was killed
             ptrace.request(ptrace.INTERRUPT, thread.tid)
 
+    def find(self, tid: int) -> Thread:
+        """Return the thread that has sent a notification. Raises OSError."""
+        try:
+            return self._threads.traced[tid]
+        except KeyError:
+            raise OSError(errno.ESRCH, "the thread has been killed") from None
+
+    def answer(self, thread: Thread, number: int, _architecture: int, args: list[int]) -> Answer:
+        """Handle a call that has arrived as a notification.
+
+        If the handler needs the thread to make calls, the thread is interrupted and gets a provisional answer. It then
+        stops before it returns to its program, makes those calls, and receives their result instead.
+        """
+        thread.is_notifying, thread.interrupted = True, ()
+        try:
+            result = self._handlers[number](thread, *args)
+            if result is None or isinstance(result, int):
+                return result
+            if isinstance(result, NewDescriptor):
+                if result.is_final:
+                    return result
+                result = handover.reopen(thread, result)
+            first = _encode(next(result))
+            ptrace.request(ptrace.INTERRUPT, thread.tid)
+        except Exception as err:
+            thread.scratch.release()
+            return int(err.value) if isinstance(err, StopIteration) else _result_of(err)
+        finally:
+            thread.is_notifying = False
+        self._diverted[thread.tid] = result, first
+        return 0
+
     def _start_errand(self, thread: Thread, is_inside: bool) -> None:
         self._intercepted.remove(thread.tid)
         registers = ptrace.Registers(thread.tid)
         steps = _before_call(self._errands.pop(thread.tid), registers)
-        name, *args = next(steps)
         self._operations[thread.tid] = _Operation(steps, registers, is_inside)
-        registers.replace_call(NUMBERS[name], args)  # type: ignore[index, arg-type]
+        registers.replace_call(*_encode(next(steps)))
 
     def _forget(self, tid: int) -> Thread | None:
         self._operations.pop(tid, None)
+        self._diverted.pop(tid, None)
         self._executing.discard(tid)
         self._errands.pop(tid, None)
         self._intercepted.discard(tid)
@@ -105,6 +150,10 @@ class InjectingTracer(Tracer):
         tid = thread.tid
         if usual == ptrace.LISTEN:
             return usual
+        if tid in self._diverted:
+            steps, first = self._diverted.pop(tid)
+            operation = self._operations[tid] = _Operation(steps, ptrace.Registers(tid))
+            operation.inject(tid, first)
         is_stepping = tid in self._operations or tid in self._executing
         if tid in self._errands and event == ptrace.EVENT_STOP and not is_stepping:
             self._intercepted.add(tid)
@@ -122,11 +171,11 @@ class InjectingTracer(Tracer):
             if result is None:
                 return None
             if isinstance(result, NewDescriptor):
-                result = _hand_over(thread, result)
+                result = handover.reopen(thread, result)
             if not isinstance(result, int):
-                name, *args = next(result)
+                call = _encode(next(result))
                 self._operations[thread.tid] = _Operation(result, registers, not self._stops_at_entry)
-                return registers.replace_call(NUMBERS[name], args)  # type: ignore[index, arg-type]
+                return registers.replace_call(*call)
         except StopIteration as stop:
             result = stop.value
         except Exception as err:
@@ -186,7 +235,7 @@ class InjectingTracer(Tracer):
         tid = thread.tid
         is_loading = operation.instruction is not None
         try:
-            name, *args = next(operation.steps) if result is None else operation.steps.send(result)
+            call = _encode(next(operation.steps) if result is None else operation.steps.send(result))
         except StopIteration as stop:
             result = stop.value
         except Exception as err:
@@ -196,18 +245,25 @@ class InjectingTracer(Tracer):
                 with suppress(ProcessLookupError):
                     os.kill(tid, signal.SIGKILL)
         else:
-            operation.is_inside = False
-            operation.number = NUMBERS[name]  # type: ignore[index]
-            if operation.mask is None:
-                operation.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
-            return operation.registers.make_call(operation.number, args, is_loading)  # type: ignore[arg-type]
+            return operation.inject(tid, call)
         del self._operations[tid]
         thread.scratch.release()
         if operation.instruction is not None:
             operation.registers.poke(operation.instruction)
         if operation.mask is not None:
             ptrace.swap_signal_mask(tid, operation.mask)
+        if result == -ptrace.ERESTARTSYS:
+            thread.interrupted = operation.registers.args
         return operation.registers.set_result(result or 0)
+
+
+def _encode(call: tuple[str | int, ...]) -> _Call:
+    """Return the number and the arguments of a call that a handler has yielded, and exempt it from notification."""
+    number = NUMBERS[str(call[0])]
+    args: list[int] = [*call[1:]]  # type: ignore[list-item]
+    if number in _NOTIFIED:
+        args += [*[0] * (5 - len(args)), fast_calls.MARK]
+    return number, args
 
 
 def _result_of(err: Exception) -> int:
@@ -229,12 +285,3 @@ def _before_call(errands: list[Steps], registers: ptrace.Registers) -> Steps:
             yield from steps
     registers.rewind()
     return registers.result
-
-
-def _hand_over(thread: Thread, new: NewDescriptor) -> Steps:
-    """Make the thread open a file that the tracer itself has open."""
-    path = thread.scratch.put(new.path)
-    if (fd := (yield "openat", AT_FDCWD, path, new.flags & ~_CREATING, 0)) == -errno.EMFILE:
-        with suppress(OSError):
-            new.undo()
-    return fd

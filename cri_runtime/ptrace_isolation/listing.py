@@ -8,6 +8,7 @@ import os
 import stat
 import struct
 
+from knarr.cri_runtime.ptrace_isolation.descriptors import link_of
 from knarr.cri_runtime.ptrace_isolation.union import Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC
@@ -20,6 +21,11 @@ from knarr.linux import procfs
 _ENTRY = struct.Struct("=QqHB")
 """The layout of ``struct linux_dirent64``, without the file name at its end."""
 _DT_UNKNOWN, _DT_DIR, _DT_REG, _DT_LNK = 0, 4, 8, 10
+_OWN_OFFSETS = range(0x7000_0000, 0x7100_0000)
+"""The offsets of a descriptor that was opened while its directory had one layer, and the kernel could list it.
+
+These tell the tracer's offsets from the kernel's, which are either small numbers or 64-bit hashes.
+"""
 
 
 class Listings:
@@ -37,18 +43,23 @@ class Listings:
     def read(self, thread: Thread, node: Node, call: str, fd: int, address: int, size: int) -> Steps | None:
         """Handle "getdents" or "getdents64", or return None if the kernel can list the directory."""
         is_process_list = node.mount.kind == PROC and node.path == node.mount.target
-        if stat.S_ISDIR(node.st.st_mode) and (node.lowers or is_process_list or node.mount.shows):
-            return self._read(thread, node, call == "getdents", fd & INT, address, size & INT)
+        is_merged = len(node.lowers) + node.in_upper > 1
+        if stat.S_ISDIR(node.st.st_mode) and (is_merged or is_process_list or node.mount.shows):
+            return self._read(thread, node, call, fd & INT, address, size & INT)
         return None
 
-    def _read(self, thread: Thread, node: Node, is_old: bool, fd: int, address: int, size: int) -> Steps:
+    def _read(self, thread: Thread, node: Node, call: str, fd: int, address: int, size: int) -> Steps:
         listings = self._entries.setdefault(thread.identity.pid, {})
         # Read the file offset from fdinfo. Under gVisor, fdinfo has no "pos" field, so fall back to lseek(2).
         position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")
-        first = last = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
-        require(first >= 0, -first)
+        offset = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
+        require(offset >= 0, -offset)
+        base = _OWN_OFFSETS.start if len(node.lowers) == 1 and link_of(thread, fd) == node.lowers[0] else 0
+        if base and offset and offset not in _OWN_OFFSETS:  # the kernel began this listing before the copy was made
+            return (yield call, fd, address, size)
+        first = last = offset and offset - base
         if not first or fd not in listings:
-            listings[fd] = self._encode(thread, node)
+            listings[fd] = self._encode(thread, node, base)
         listing = listings[fd]
         while last < len(listing) and (size := size - len(listing[last])) >= 0:
             last += 1
@@ -56,12 +67,12 @@ class Listings:
             del listings[fd]
             return 0
         require(last > first, errno.EINVAL)
-        data = b"".join(map(_in_old_layout, listing[first:last]) if is_old else listing[first:last])
+        data = b"".join(map(_in_old_layout, listing[first:last]) if call == "getdents" else listing[first:last])
         memory.write(thread.tid, address, data)
-        result = yield "lseek", fd, last, os.SEEK_SET
+        result = yield "lseek", fd, base + last, os.SEEK_SET
         return len(data) if result >= 0 else result
 
-    def _encode(self, thread: Thread, node: Node) -> list[bytes]:
+    def _encode(self, thread: Thread, node: Node, base: int) -> list[bytes]:
         rows = [(name, node.st.st_ino, _DT_DIR) for name in (b".", b"..")]
         for name, entry in self._union.entries(node).items():
             if node.mount.kind == PROC and name.isdigit() and not _is_listed(thread, int(name)):
@@ -72,7 +83,7 @@ class Listings:
                 kind = _DT_DIR if entry.is_dir() else _DT_REG if entry.is_file() else _DT_UNKNOWN
             rows.append((name, entry.inode(), kind))
         encoded = []
-        for index, (name, inode, kind) in enumerate(rows, start=1):
+        for index, (name, inode, kind) in enumerate(rows, start=base + 1):
             size = _ENTRY.size + len(name) + 8 & ~7
             encoded.append((_ENTRY.pack(inode, index, size, kind) + name).ljust(size, b"\0"))
         return encoded

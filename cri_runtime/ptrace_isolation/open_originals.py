@@ -37,10 +37,13 @@ class OpenOriginals:
         """The pid and the number of each descriptor that one of the process's threads is moving."""
         paths.union.on_copy = self._on_copy
 
+    def note(self, node: Node) -> None:
+        """Record that an original is about to be opened."""
+        self._opened[node.st.st_ino % _SLOTS] = True
+
     def open(self, thread: Thread, node: Node, opening: Steps) -> Steps:
         """Run the steps that open an original, and move the new descriptor if the file is copied in the meantime."""
         original = node.host
-        self._opened[node.st.st_ino % _SLOTS] = True
         if (fd := (yield from opening)) >= 0 and original in self._paths.union.copies:
             with suppress(OSError):  # the copy has already been removed
                 yield from self._move(thread, fd, original, _hold(node.upper))

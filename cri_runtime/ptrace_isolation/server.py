@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
-from knarr.cri_runtime.ptrace_isolation import cgroup_files, container_files, disconnection, ipc, netlink
+from knarr.cri_runtime.ptrace_isolation import cgroup_files, container_files, disconnection, fast_calls, ipc, netlink
 from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
@@ -27,7 +27,7 @@ from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
 from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.ptrace_isolation.watches import Watches
-from knarr.cri_runtime.syscalls import server
+from knarr.cri_runtime.syscalls import notifications, server
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.peers import Peers
 from knarr.cri_runtime.syscalls.threads import Container, Thread, Threads
@@ -61,11 +61,13 @@ def join(spec: Spec, sock: int, tracer_pid: int) -> None:
     """Ask the container's tracer to attach to this process, and wait until it has done so. Raises OSError."""
     with suppress(OSError):  # this call fails if the kernel lacks the Yama security module
         this.prctl(PR_SET_PTRACER, tracer_pid)
-    scratch = syscall(*SCRATCH_CALL)
+    process, scratch = spec["process"], syscall(*SCRATCH_CALL)
     answer, answering = os.pipe()
     with Held(answer), socket.socket(fileno=sock) as connection:
-        with Held(answering):
-            server.join(connection, spec["process"], answering, scratch=scratch, rlimits=spec["process"]["rlimits"])
+        fds = [answering, *fast_calls.install(process["env"])]
+        server.join(connection, process, fds, scratch=scratch, rlimits=process["rlimits"])
+        for fd in fds:
+            os.close(fd)
         if not (reply := os.read(answer, 4096)):
             raise PermissionError(_FORBIDDEN)
     if extra_filter := reply.removeprefix(b"+"):
@@ -107,7 +109,7 @@ class _Served:
         self._container = Container(*parts, is_native=False)
 
     def run(self, sock: socket.socket) -> None:
-        loop = server.Server(sock, self._tracer, self._admit)
+        loop = self._loop = server.Server(sock, self._tracer, self._admit)
         own_sockets = []
         if self._netlink:
             loop.watch(self._netlink.socket.fileno(), self._netlink.serve)
@@ -130,7 +132,10 @@ class _Served:
         for thread, steps in disconnection.errands(changes, self._network, self._threads):
             self._tracer.send_on_errand(thread, steps)
 
-    def _admit(self, pid: int, credentials: Credentials, fd: int, fields: dict[str, Any]) -> None:
+    def _admit(self, pid: int, credentials: Credentials, fds: list[int], fields: dict[str, Any]) -> None:
+        fd, *listeners = fds
+        for listener in listeners:
+            notifications.serve(self._loop, listener, self._tracer.find, self._tracer.answer)
         thread = Thread(pid, credentials, self._container, self._threads)
         thread.scratch.address = fields["scratch"]
         for name, soft, hard in fields["rlimits"]:

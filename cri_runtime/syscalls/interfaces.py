@@ -13,7 +13,7 @@ from typing import Protocol
 from knarr.cri_runtime.syscalls.creation import Creation
 from knarr.cri_runtime.syscalls.files import File, Place
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
-from knarr.cri_runtime.syscalls.results import Result
+from knarr.cri_runtime.syscalls.results import NewDescriptor, Result
 from knarr.linux.owner_records import Record
 
 
@@ -58,6 +58,9 @@ class Files[T, F](Protocol):
 
     def make_regular(self, path: bytes, flags: int, mode: int) -> int:
         """Create a regular file at a path from ``Creation.begin``, and return a descriptor for ``NewDescriptor``."""
+
+    def adopt(self, directory: F, new: NewDescriptor) -> NewDescriptor:
+        """Return what the thread receives for a file from :meth:`make_regular`, which now has its owner and name."""
 
     def remove(self, directory: F, name: bytes, file: F) -> Result:
         """Remove an entry of a directory."""

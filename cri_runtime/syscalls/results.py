@@ -37,14 +37,23 @@ class NewDescriptor:
         self.fd = fd
         self.flags = flags
         self.undo = undo
+        self.is_final = False
+        """Whether the file is open with ``flags``. Without namespaces, it must otherwise be opened again."""
+        self.is_closed_first = False
+        """Whether ``fd`` must be closed before the thread continues, so that the thread's close(2) is the last."""
 
     @property
     def path(self) -> bytes:
         """A path by which a thread of a container without namespaces can open the file."""
         return b"/proc/%d/fd/%d" % (os.getpid(), self.fd)
 
-    def __del__(self) -> None:
-        os.close(self.fd)
+    def close(self) -> None:
+        """Close ``fd``, unless it is already closed."""
+        fd, self.fd = self.fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+    __del__ = close
 
 
 def require_free_descriptor(tid: int) -> None:

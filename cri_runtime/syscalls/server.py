@@ -58,20 +58,20 @@ def _detach(name: str, sock: socket.socket) -> None:
     os.chdir("/proc/self/fd")
 
 
-def join(sock: socket.socket, process: Mapping[str, object], fd: int, **more: object) -> None:
-    """Ask the server to handle the calls of this process, and send it the descriptor ``fd``. Raises OSError.
+def join(sock: socket.socket, process: Mapping[str, object], fds: list[int], **more: object) -> None:
+    """Ask the server to handle the calls of this process, and send it the descriptors ``fds``. Raises OSError.
 
     ``process`` is that section of the container's spec.
     """
     user = {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
-    socket.send_fds(sock, [json.dumps(user | more).encode()], [fd])
+    socket.send_fds(sock, [json.dumps(user | more).encode()], fds)
 
 
 class Server:
-    """The event loop. ``admit`` receives the pid, credentials, descriptor and other fields of each :func:`join`."""
+    """The event loop. ``admit`` receives the pid, credentials, descriptors and other fields of each :func:`join`."""
 
     def __init__(
-        self, sock: socket.socket, tracer: Tracer, admit: Callable[[int, Credentials, int, dict[str, Any]], None]
+        self, sock: socket.socket, tracer: Tracer, admit: Callable[[int, Credentials, list[int], dict[str, Any]], None]
     ) -> None:
         self._socket = sock
         self._tracer = tracer
@@ -110,14 +110,14 @@ class Server:
         os.read(self._stops, 4096)
         self._tracer.handle_events()
 
-    def _on_join(self, _: int) -> None:
-        message, ancillary, _, _ = self._socket.recvmsg(_MESSAGE_BYTES_MAX, 128)
+    def _on_join(self, _events: int) -> None:
+        message, ancillary, *_ = self._socket.recvmsg(_MESSAGE_BYTES_MAX, 128)
         if not message:
             self._tracer.has_ended = True
             return
-        values = {kind: int.from_bytes(data[:4], sys.byteorder) for _, kind, data in ancillary}
-        fd = values.pop(socket.SCM_RIGHTS)
-        (pid,) = values.values()
+        values = {kind: memoryview(data).cast("i").tolist() for _, kind, data in ancillary}
+        fds = values.pop(socket.SCM_RIGHTS)
+        ((pid, *_),) = values.values()
         fields = json.loads(message.decode())
         credentials = Credentials(fields["uid"], fields["gid"], fields["groups"])
-        self._admit(pid, credentials.changed(**{name: fields[name] for name in _CAPABILITY_SETS}), fd, fields)
+        self._admit(pid, credentials.changed(**{name: fields[name] for name in _CAPABILITY_SETS}), fds, fields)

@@ -13,7 +13,7 @@ The methods raise OSError if the thread has been killed.
 import errno
 import signal
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from knarr.cri_runtime.linux import ptrace
@@ -34,8 +34,13 @@ _TIMEOUT_ARGUMENT = 3
 class Signals:
     """Tracks the delivery of signals to the traced threads of a pod."""
 
-    def __init__(self, waiting_calls: Mapping[str, table.Call]) -> None:
-        """``waiting_calls`` are the calls that a signal can interrupt while they wait for their handler."""
+    def __init__(self, waiting_calls: Mapping[str, table.Call], restarted: Collection[int] = ()) -> None:
+        """``waiting_calls`` are the calls that a signal can interrupt while they wait for their handler.
+
+        ``restarted`` has the numbers of such calls for a container without namespaces. Its tracer knows whether a call
+        has really waited, and restarts the others by changing their result, which works only on x86-64.
+        """
+        self._restarted = restarted
         self._waiting_calls = waiting_calls
         self._masks: dict[int, int] = {}
         """The original signal mask of each thread whose signals the tracer has temporarily blocked, by thread ID."""
@@ -91,6 +96,9 @@ class Signals:
             if not _may_wait(thread, self._waiting_calls[name], registers.args):
                 # Postpone the signal by blocking it. The kernel requeues a blocked signal when the thread resumes.
                 self._masks[tid] = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
+        elif registers.number in self._restarted and registers.result == -ptrace.ERESTARTSYS:
+            if registers.args != thread.interrupted:
+                registers.set_result(-ptrace.ERESTARTNOINTR)
         elif name and registers.result == -errno.EINTR and (not number or _is_ignored(thread, number)):
             self._resume_call(tid, name, registers)
         return number

@@ -85,6 +85,10 @@ class Thread:
         """The entries of the auxiliary vector that differ from the kernel's."""
         self.load: Callable[[Thread, int], Steps] | None = None
         """What completes the thread's last execve(2) if that succeeds, given the address of the first instruction."""
+        self.is_notifying = False
+        """Whether the call that is being handled has arrived as a notification, which makes injecting a call slow."""
+        self.interrupted: tuple[int, ...] = ()
+        """The arguments of the thread's last notified call, if a signal has interrupted it while it really waited."""
         self.stops_at_forks = False
         """Whether the thread has the seccomp filter that a limit on the number of processes needs."""
 

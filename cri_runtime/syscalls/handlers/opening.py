@@ -106,22 +106,25 @@ def _open_existing(thread: Thread, file: File, flags: int) -> Result:
 def _create(thread: Thread, place: Place, flags: int, mode: int) -> Result:
     creation = Creation(thread, place, stat.S_IFREG | mode & 0o7777)
     directory, name = place.directory, place.name
-    if not creation.needs_owner and directory.is_direct(name):
-        return thread.files.create(directory, name, flags, stat.S_IMODE(creation.mode))
-    require_free_descriptor(thread.tid)
 
     def undo() -> None:  # another thread has taken the last descriptor in the meantime
         file = None if flags & O_TMPFILE else directory.writable().child(name)
         if file and not file.st.st_size and thread.files.remove(directory, name, file) is None:
             os.unlink(name, dir_fd=directory.fd)
 
+    if not creation.needs_owner and directory.is_direct(name):
+        result = thread.files.create(directory, name, flags, stat.S_IMODE(creation.mode))
+        if isinstance(result, NewDescriptor):
+            result.undo = undo
+        return result
+    require_free_descriptor(thread.tid)
     with creation.begin() as path:
         make = os.open if flags & O_TMPFILE else thread.files.make_regular
         fd = make(path, flags & 0x7FFFFFFF, stat.S_IMODE(creation.mode_on_disk))
         new = NewDescriptor(fd, flags & ~os.O_TRUNC, undo)  # truncating would clear the set-user-ID bit
         creation.finish(path, fd)
     directory.note_created(fd)
-    return new
+    return thread.files.adopt(directory, new)
 
 
 def may_wait(thread: Thread, dirfd: int, address: int, flags: int, *_: int) -> bool:
