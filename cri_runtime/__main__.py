@@ -22,7 +22,7 @@ from knarr.cri_runtime.pod.isolation import use_ptrace
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
 from knarr.linux import ptrace_mode
-from knarr.network import cluster_addresses
+from knarr.network import cluster_addresses, proxy_variables
 from knarr.network.loopback.addresses import TABLE
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 from knarr.storage import full_disk
@@ -57,6 +57,10 @@ def parser() -> argparse.ArgumentParser:
         type=Path,
         metavar="SOCKET",
         help="socket of a Docker daemon whose container names can be used as registry hosts",
+    )
+    flags.add_argument("--proxy-file", type=Path, metavar="FILE", help="a file with the current proxy variables")
+    flags.add_argument(
+        "--policy-holders-dir", type=Path, metavar="DIR", help="where the cluster's proxy records its network policies"
     )
     flags.add_argument(
         "--borrowed-port-file",
@@ -216,6 +220,7 @@ def main() -> None:
     gc.enable()
     settings = {name: getattr(args, name) for name in Config.__dataclass_fields__}
     config = Config(**settings)
+    proxy_variables.follow(config.proxy_file)
     full_disk.set_data_directory(config.root)
     if args.teardown:
         run(teardown(config))

@@ -43,6 +43,7 @@ from knarr.cri_runtime.pod.records import Records
 from knarr.cri_runtime.pod.recovery import recover
 from knarr.cri_runtime.pod.resources import update_resources
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
+from knarr.cri_runtime.pod.shared_proxy.sharing import SharedProxy
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.cri_runtime.pod.stats import Stats
@@ -79,6 +80,8 @@ class Config:
     certs_dir: Path | None = None
     registry_containers: Path | None = None
     borrowed_port_file: Path | None = None
+    proxy_file: Path | None = None
+    policy_holders_dir: Path | None = None
     cni_conf_dir: Path | None = None
     cni_bin_dir: Path = Path("/opt/cni/bin")
     pod_cidr: str = "10.244.0.0/24"
@@ -150,6 +153,8 @@ async def serve(config: Config) -> None:
         runtime.emulates_ids = emulates_ids
         runtime.keeps_id = config.keep_id
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
+        runtime.shared_proxy = SharedProxy(config.cluster_cidr.split(","), config.policy_holders_dir)
+        stack.push_async_callback(runtime.shared_proxy.aclose)
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)
         execs = Execs(runtime)
@@ -164,6 +169,9 @@ async def serve(config: Config) -> None:
         stack.push_async_callback(streaming.aclose)  # before the tasks end: closing a stream starts one
         await _set_up_network(network)
         await recover(runtime, sandboxes, containers)
+        for sandbox in runtime.sandboxes.values():
+            if sandbox.record.ready:
+                runtime.shared_proxy.reopen(runtime.sandbox_state(sandbox.record.id))
         images.builder.runner = PodRunner.after_recovery(runtime)
         if config.nri_socket is not None:
             update = functools.partial(update_resources, runtime, notify_plugins=False)

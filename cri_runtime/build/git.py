@@ -16,6 +16,7 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.redaction import redact
 from knarr.linux.directories import remove_tree
+from knarr.network import proxy_variables
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login
 from knarr.processes import subprocesses
 from knarr.trees.walk import list_tree
@@ -124,10 +125,13 @@ def _clean_git_metadata(target: Path, keep_git: bool) -> None:
 
 
 def _proxy_variables() -> dict[str, str]:
-    """Return the proxy environment variables for git, with loopback addresses added to ``no_proxy``."""
+    """Return the proxy and CA variables for git, with loopback addresses added to ``no_proxy``."""
+    proxy_variables.refresh()
     variables = {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy") and value}
     exempt = variables.get("no_proxy", variables.get("NO_PROXY", ""))
     proxies = {name: normalize_proxy(value) for name, value in variables.items() if name.lower() != "no_proxy"}
+    if bundle := os.environ.get("SSL_CERT_FILE"):
+        proxies["GIT_SSL_CAINFO"] = bundle
     return proxies | {"no_proxy": exempt if exempt == "*" else f"localhost,127.0.0.1,::1,{exempt}"}
 
 

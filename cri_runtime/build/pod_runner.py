@@ -204,6 +204,8 @@ class _Run:
         cgroup = self._cgroups[name]
         limits = replace(spec.limits_of(_NO_LIMITS), devices=spec.DEVICE_RULES)
         document = self._spec(name, config)
+        if self._command.network != "none":
+            await self._runtime.shared_proxy.add_to(document, self._state, self._command.network == "host")
         document["cgroup"] = spec.cgroup_spec(self._runtime.cgroups.create(cgroup, limits))
         document["process"]["apparmor"] = await self._runtime.apparmor.default()
         if self._runtime.emulates_ids:
@@ -311,6 +313,7 @@ class _Run:
 
     async def clean_up(self) -> None:
         """Remove everything that was created, however far the command got."""
+        await self._runtime.shared_proxy.close(self._state)
         if self._supervisor is not None:
             try:
                 await self._supervisor.request("stop")

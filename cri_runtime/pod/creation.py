@@ -187,6 +187,8 @@ async def _create(
         runtime.available_capabilities,
     )
     kept.add_to(document)
+    is_on_host = sandbox.record.host_network and runtime.host_network is None
+    await runtime.shared_proxy.add_to(document, runtime.sandbox_state(sandbox.record.id), is_on_host)
     if PRIVILEGES.is_confined:
         await in_thread(record_owners, lower)
     if FILL_VOLUMES in config.annotations:

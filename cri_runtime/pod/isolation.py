@@ -28,10 +28,12 @@ from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.privileges import may_isolate
-from knarr.network.loopback.addresses import NEEDS_NAMESPACES, read_addresses
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES, TABLE, read_addresses
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
+lazy from knarr.cri_runtime.network.pod_sockets import PodSockets
 lazy from knarr.cri_runtime.ptrace_isolation import filters, ipc, loopback_network, staging, tmpfs
+lazy from knarr.cri_runtime.ptrace_isolation.pod_sockets import RoutedSockets
 
 _RUNTIME = Path(__file__).parent.parent
 
@@ -67,6 +69,9 @@ class Isolation(Protocol):
 
     def node_address(self, netns: Path, ip: str) -> str:
         """Return the address at which the pod with this network namespace and IP address reaches the node."""
+
+    def pod_sockets(self, netns: Path | None, state: Path) -> PodSockets:
+        """Return the opener of sockets in a pod's network, or in the host's. ``state`` is the runtime's directory."""
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         """Return the current DNS configuration for containers that have their own network."""
@@ -137,6 +142,9 @@ class _Namespaces:
     def node_address(self, netns: Path, ip: str) -> str:
         return source_address(ip)
 
+    def pod_sockets(self, netns: Path | None, state: Path) -> PodSockets:
+        return PodSockets(netns)
+
     def resolv_conf(self) -> resolver.PodResolvConf:
         return resolver.read_for_pods()
 
@@ -201,6 +209,9 @@ class _Ptrace:
 
     def node_address(self, netns: Path, ip: str) -> str:
         return read_addresses(netns)[0].gateway
+
+    def pod_sockets(self, netns: Path | None, state: Path) -> PodSockets:
+        return RoutedSockets(netns, state / TABLE)
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         def is_unreachable(server: str) -> bool:  # containers reach all of the node's 127.x.x.x except 127.0.0.1

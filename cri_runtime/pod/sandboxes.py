@@ -326,6 +326,7 @@ class Sandboxes:
 
     async def _stop_supervisor(self, sandbox: Sandbox) -> None:
         supervisor, sandbox.supervisor = sandbox.supervisor, None
+        await self._runtime.shared_proxy.close(self._runtime.sandbox_state(sandbox.record.id))
         if supervisor is not None:
             await supervisor.quit()
         unmount(self._runtime.sandbox_state(sandbox.record.id))

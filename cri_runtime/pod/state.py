@@ -22,6 +22,7 @@ from knarr.cri_runtime.pod.events import Events
 from knarr.cri_runtime.pod.hooks import Hooks
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
+from knarr.cri_runtime.pod.shared_proxy.sharing import SharedProxy
 from knarr.cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.linux.directories import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
@@ -134,6 +135,7 @@ class RuntimeState:
     events: Events = field(default_factory=Events)
     claims: Claims = field(default_factory=Claims)
     hooks: Hooks = field(default_factory=Hooks)
+    shared_proxy: SharedProxy = field(default_factory=SharedProxy)
     sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     containers: dict[str, Container] = field(default_factory=dict)
     names: set[tuple[Any, ...]] = field(default_factory=set)

@@ -7,6 +7,7 @@ from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.registry.app import PUSHES
 from knarr.cri_runtime.registry.garbage_collection import Policy
 from knarr.cri_runtime.registry.serve import Options, serve
+from knarr.network import proxy_variables
 from knarr.processes.process import add_flags, configure_logging, run
 from knarr.storage import full_disk
 
@@ -32,7 +33,9 @@ def main() -> None:
     )
     _add_options(parser)
     add_flags(parser)
+    parser.add_argument("--proxy-file", type=Path, metavar="FILE", help="a file with the current proxy variables")
     flags = parser.parse_args()
+    proxy_variables.follow(flags.proxy_file)
     configure_logging("registry", flags.log_format, flags.log_level)
     try:
         options = _options(flags)

@@ -19,6 +19,7 @@ lazy from knarr.ctl.lib.parsing.durations import parse_duration
 lazy from knarr.ctl.local.host.clients import store_access
 lazy from knarr.ctl.local.host.runtime import ensure_runtime
 lazy from knarr.ctl.local.state.cluster import LocalCluster
+lazy from knarr.network.proxy_variables import pass_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """The environment variable that selects the CRI endpoint, as in crictl. ``--runtime-endpoint`` overrides it."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
 """All environment variables that select another runtime."""
+_PROXY_SUFFIXES = ("_proxy", "_cert_file", "_cert_dir", "_ca_bundle", "_ca_certs")
+"""The endings of the names in ``proxy_variables.NAMES``. A command without such variables does not load that module."""
 
 
 class Context(GlobalFlags):
@@ -43,6 +46,7 @@ class Context(GlobalFlags):
     The methods import their dependencies lazily, to keep startup fast.
     """
 
+    _has_passed_proxy = False
     _login: Login | None = None
     _clients: Sequence[Client] = ()
 
@@ -51,7 +55,16 @@ class Context(GlobalFlags):
 
         Raises NoCluster if there is neither a config nor ``--server``, or the config lacks the context.
         """
+        self._pass_proxy_on()
         return target_of(self)
+
+    def _pass_proxy_on(self) -> None:
+        """Give this command's proxy and CA variables to the runtimes that may pull images for it."""
+        if self._has_passed_proxy or not any(name.lower().endswith(_PROXY_SUFFIXES) for name in os.environ):
+            return
+        self._has_passed_proxy = True
+        is_default = self._run == RUN_DIR
+        pass_on(self._run, os.environ.get("KNARR_CLUSTERS_DIR") or (f"{STATE_DIR}-clusters" if is_default else ""))
 
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
         """Return an API client for use with ``async with``. Raises NoCluster if no cluster is configured.
@@ -166,6 +179,7 @@ class Context(GlobalFlags):
         With ``is_listing``, the runtime is not started if it has never run, or if the current context belongs to
         another cluster. Instead, a message is printed and Failure is raised.
         """
+        self._pass_proxy_on()
         explicit = self._explicit_runtime
         is_from_ctl_env = not self.runtime_flag and explicit == f"unix://{self._run}/cri.sock"
         if explicit and not is_from_ctl_env:
@@ -177,6 +191,7 @@ class Context(GlobalFlags):
             # This waits until the test run's keeper process has started the runtime and added the user's images.
             ping(os.fspath(self.state_dir.with_name("docker.sock")))
             if is_listening(path):
+                pass_on(self._run)
                 return f"unix://{path}"
             is_listing = False  # a second attempt reports why the runtime does not start
         is_elsewhere = self.note_other_state_dir()
@@ -194,6 +209,7 @@ class Context(GlobalFlags):
 
     def listening_engine_socket(self) -> str:
         """Return the path of the Docker API socket if the local runtime is selected and listening, or else ""."""
+        self._pass_proxy_on()
         path = self.engine_socket
         return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and is_listening(path) else ""
 

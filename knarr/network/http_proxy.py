@@ -18,6 +18,7 @@ lazy from urllib.error import HTTPError, URLError
 lazy from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 lazy from knarr.formats.redaction import redact
+lazy from knarr.network import proxy_variables
 lazy from knarr.rpc.tls import default_context
 
 TYPE_CHECKING = False
@@ -97,6 +98,7 @@ def open_url(request: Request | str, timeout_s: float) -> HTTPResponse:
 
     Raises OSError, ValueError or HTTPException. Their messages do not include the credentials.
     """
+    proxy_variables.refresh()
     secrets: list[str] = []
 
     class Proxies(BaseHandler):

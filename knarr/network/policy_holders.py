@@ -5,14 +5,29 @@ would get the access of the previous holder, so the kubelet looks each new pod's
 
 Each entry is a symbolic link that is named after an address, and whose target is a pod's UID. The proxy adds an entry
 before it writes the rules, and changes or removes one only afterwards. An outdated entry therefore only delays a pod.
+
+The file ``EGRESS`` tells the runtime which pods may use the host's HTTP proxy, which the packet filter cannot enforce.
+It maps the address of each pod that is isolated for egress to the ranges of TCP ports that it may reach outside.
 """
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from knarr.network import ranges
+from knarr.storage.files import replace_file
+
+EGRESS = "egress.json"
+
+
+def may_leave(directory: Path, address: str, port: int) -> bool:
+    """Return whether the policies let a pod connect to this TCP port of any outside host. Raises OSError."""
+    with suppress(FileNotFoundError):
+        spans = json.loads((directory / EGRESS).read_bytes()).get(str(ranges.number(address)))
+        return spans is None or any(first <= port <= last for first, last in spans)
+    return True
 
 
 def holder_of(directory: Path, address: str) -> str:
@@ -28,6 +43,7 @@ class Holders:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._written: dict[int, str] = {}
+        self._egress: Mapping[int, object] | None = None if (directory / EGRESS).exists() else {}
         for link in directory.glob("*[0-9]"):
             self._written[ranges.number(link.name)] = str(link.readlink())
 
@@ -44,6 +60,13 @@ class Holders:
             else:
                 (self._directory / str(IPv4Address(address))).unlink(missing_ok=True)
                 del self._written[address]
+
+    def write_egress(self, ports: Mapping[int, list[tuple[int, int]]]) -> None:
+        """Replace the file ``EGRESS``."""
+        if ports != self._egress:
+            self._directory.mkdir(0o700, exist_ok=True)
+            replace_file(self._directory / EGRESS, json.dumps(ports), 0o600, durable=False)
+            self._egress = ports
 
     def _write(self, address: int, uid: str) -> None:
         self._directory.mkdir(0o700, exist_ok=True)

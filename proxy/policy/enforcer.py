@@ -268,13 +268,14 @@ class Enforcer:
         self._guards.drop_unused()
         holders = {} if self._isolation is None else self._isolation.holders
         is_recorded = self._record(Holders.add, holders)
+        is_recorded &= self._record(Holders.write_egress, self._isolation.outside_ports() if self._isolation else {})
         self._is_enforced = self._write_rules() and self._record(Holders.replace, holders) and is_recorded
         return self._is_enforced
 
-    def _record(self, write: Callable[[Holders, dict[int, str]], None], holders: dict[int, str]) -> bool:
+    def _record[T](self, write: Callable[[Holders, T], None], entries: T) -> bool:
         try:
             if self._holders is not None:
-                write(self._holders, holders)
+                write(self._holders, entries)
         except OSError as err:
             log.error("cannot record the addresses that network policies use", extra={"cause": str(err)})
             return False

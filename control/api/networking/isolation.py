@@ -87,6 +87,18 @@ class Isolation:
         """Whether the egress policies of the pod at ``source`` allow a connection."""
         return source not in self.egress or self._allows_egress(self.egress[source], target, protocol, port)
 
+    def outside_ports(self) -> dict[int, list[tuple[int, int]]]:
+        """Return the TCP port ranges that each pod in ``egress`` may reach at more than half of all IPv4 addresses."""
+        ports = {
+            place: [
+                (opening.first, opening.last)
+                for opening in self.openings[place]
+                if opening.protocol in ("", "TCP") and sum(last - first for first, last in opening.peers) > 1 << 31
+            ]
+            for place in self._senders
+        }
+        return {address: ports[place] for address, place in self.egress.items()}
+
     def ingress_openings(self, target: int) -> Openings:
         """The connections that the pod at ``target`` may accept."""
         return self.openings[self.ingress[target]] if target in self.ingress else (Opening(EVERYWHERE),)

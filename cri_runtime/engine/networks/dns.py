@@ -139,6 +139,8 @@ class _Forwarder(Upstream):
                 return response
             if view.localhost_dns and _is_for_local_cluster(query, view.localhost_dns):
                 return await self._upstream([view.localhost_dns]).resolve(query, tcp)
+        if not DNSRecord.parse(query).header.rd:  # the client asks only whether this is the name of a container
+            raise NoResponse("the query asks for no recursion")
         if view.servers or view.is_internal:
             return await self._upstream(view.servers).resolve(query, tcp)
         return await super().resolve(query, tcp)

@@ -17,7 +17,7 @@ lazy import aiohttp
 from knarr.cri_runtime.images.client.bodies import read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, scopes
 from knarr.cri_runtime.images.client.responses import error_from_response, retry_after_s
-from knarr.cri_runtime.images.client.session import TOKEN_LIFETIME_S, absolute, origin_of
+from knarr.cri_runtime.images.client.session import TOKEN_LIFETIME_S, absolute, blocked_by_proxy, origin_of
 from knarr.cri_runtime.images.errors import RegistryError
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.formats import go_json
@@ -98,6 +98,8 @@ async def _fetch_token(
         if status in (400, 404, 405, 501) and auth.username:  # the service supports only OAuth2
             grant = {"grant_type": "password", "username": auth.username, "password": auth.password}
             status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
+    if blocked := blocked_by_proxy(realm, status, body, "a token", endpoint.secrets):
+        raise blocked
     if not 200 <= status < 300:
         location = "/".join(filter(None, (host if endpoint.is_mirror else endpoint.registry, repository)))
         raise error_from_response(status, body, "a token", host, location, auth.username, wait_s, endpoint.secrets)

@@ -23,7 +23,7 @@ from knarr.cri_runtime.images.client.auth import authorization
 from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
 from knarr.cri_runtime.images.client.responses import error_from_response, retry_after_s
-from knarr.cri_runtime.images.client.session import Session, Token, absolute, origin_of
+from knarr.cri_runtime.images.client.session import Session, Token, absolute, blocked_by_proxy, origin_of
 from knarr.cri_runtime.images.client.unreachable import unreachable
 from knarr.cri_runtime.images.errors import ImageError, RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
@@ -399,7 +399,11 @@ class Remote:
         token = response.request_info.headers.get("Authorization", "").rpartition(" ")[2]
         body = await _read_error_body(response)
         secrets = [token, *self.endpoint.secrets]
-        return error_from_response(response.status, body, what, self.host, location, username, wait_s, secrets)
+        url = self.url_of(response)
+        blocked = blocked_by_proxy(url, response.status, body, what, secrets, is_storage=not self._is_same_origin(url))
+        return blocked or error_from_response(
+            response.status, body, what, self.host, location, username, wait_s, secrets
+        )
 
 
 def _is_failure_to_connect(err: BaseException) -> bool:

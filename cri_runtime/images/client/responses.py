@@ -75,11 +75,16 @@ def _after(wait_s: float | None) -> str:
 def message(body: bytes, secrets: Iterable[str] = ()) -> str:
     """Return the message of a JSON error body as `` (message)``, or an empty string if there is no message."""
     try:
-        text = redact(_error_text(json.loads(body)), secrets)
+        return quote_text(_error_text(json.loads(body)), secrets)
     except ValueError, RecursionError:
         return ""
+
+
+def quote_text(text: str, secrets: Iterable[str]) -> str:
+    """Return the start of a server's text as `` (text)``, without ``secrets``, or an empty string if there is none."""
     # The text is shown on terminals and in events: remove control characters, which could overwrite other output.
-    plain = "".join(character if character.isprintable() else " " for character in text).strip(" :")
+    printable = "".join(character if character.isprintable() else " " for character in redact(text, secrets))
+    plain = " ".join(printable.split()).strip(" :")
     return f" ({plain[:_MESSAGE_CHARACTERS_MAX]})" if plain else ""
 
 

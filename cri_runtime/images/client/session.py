@@ -23,9 +23,11 @@ from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from knarr.cri_runtime.images.client.borrowed_port import read_borrowed_port
 from knarr.cri_runtime.images.client.challenges import Challenge
 from knarr.cri_runtime.images.client.container_names import find_container
+from knarr.cri_runtime.images.client.responses import quote_text
 from knarr.cri_runtime.images.client.trust import context_for
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.linux.constants import CLOCK_BOOTTIME
+from knarr.network import proxy_variables
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
 lazy from knarr.network.http_client import create_session
 
@@ -176,7 +178,7 @@ class Session:
                 allow_redirects=False,
             )
         except aiohttp.ClientHttpProxyError as err:
-            raise _proxy_refusal(url, proxy, login, err.status) from None
+            raise _proxy_refusal(url, proxy, login, err.status, _statement(err)) from None
         except ValueError as err:
             if isinstance(err, aiohttp.ClientError):
                 raise
@@ -246,6 +248,7 @@ def _client(**options: Any) -> aiohttp.ClientSession:
 
 def _proxy(url: str) -> tuple[str, UrlLogin | None]:
     """Return the proxy URL and credentials for ``url``, or ``("", None)`` if no proxy applies. Raises RegistryError."""
+    proxy_variables.refresh()
     proxy, login = split_login(proxy_of(url, os.environ))
     if proxy and not proxy.startswith(("http://", "https://")):
         host = urlsplit(url).netloc
@@ -256,7 +259,7 @@ def _proxy(url: str) -> tuple[str, UrlLogin | None]:
     return proxy, login
 
 
-def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int) -> RegistryError:
+def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int, statement: str = "") -> RegistryError:
     """Return the exception for a request that the proxy refused.
 
     Only 5xx errors are retryable, because repeating a wrong password can lock an account.
@@ -269,11 +272,43 @@ def _proxy_refusal(url: str, proxy: str, login: UrlLogin | None, status: int) ->
         return RegistryError(
             host,
             f"the proxy {proxy} {problem} for {host} (407 Proxy Authentication Required); correct the user and "
-            f"password in {variable}, then run 'ctl down' and 'ctl up'",
+            f"password in {variable}",
         )
-    remedy = "check the name, or add it to NO_PROXY if it needs no proxy"
+    remedy = "check the name, allow it in the proxy, or add it to NO_PROXY if it needs no proxy"
+    quoted = quote_text(statement, login.secrets if login else ())
     kind = RegistryUnavailable if status >= HTTPStatus.INTERNAL_SERVER_ERROR else RegistryError
-    return kind(host, f"the proxy {proxy} of {variable} refused to connect to {host} (status {status}); {remedy}")
+    return kind(
+        host, f"the proxy {proxy} of {variable} refused to connect to {host} (status {status}){quoted}; {remedy}"
+    )
+
+
+def _statement(err: aiohttp.ClientHttpProxyError) -> str:
+    """Return what a proxy has said about a refused tunnel. aiohttp discards the body of that response."""
+    reasons = (value for name, value in (err.headers or {}).items() if re.search("error|reason|deny", name.lower()))
+    return ": ".join((err.message, *reasons))
+
+
+def blocked_by_proxy(
+    url: str, status: int, body: bytes, what: str, secrets: Sequence[str], is_storage: bool = False
+) -> RegistryError | None:
+    """Return the error for a refusal that came through a proxy, unless it is a registry's own, which a login may cure.
+
+    A proxy that intercepts TLS answers in the server's name. ``is_storage`` says that a registry has redirected the
+    request to ``url``, which gets no login.
+    """
+    proxy, login = (
+        _proxy(url) if status in (HTTPStatus.FORBIDDEN, HTTPStatus.UNAVAILABLE_FOR_LEGAL_REASONS) else ("", None)
+    )
+    if not proxy or (not is_storage and re.match(rb'\s*\{.*"(errors|details)"', body, re.DOTALL)):
+        return None
+    host = urlsplit(url).hostname or ""
+    text = re.sub(r"(?s)<(style|script)\b.*?</\1>|<[^<>]*>", " ", body[:8192].decode(errors="replace"))
+    quoted = quote_text(text, [*secrets, *(login.secrets if login else ())])
+    return RegistryError(
+        host,
+        f"{what}: the request to {host} through the proxy {proxy} was refused with status {status}{quoted}; "
+        f"allow {host} in the proxy, or use a mirror",
+    )
 
 
 def verbatim_url(url: str) -> URL:

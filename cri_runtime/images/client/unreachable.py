@@ -35,7 +35,8 @@ def unreachable(endpoint: Endpoint, err: BaseException, what: str) -> RegistryUn
         return RegistryUnavailable(
             host,
             f"{what}: the certificate of registry {host} is not trusted ({_certificate_error(err)}); set its "
-            f"CA in the registries file, or copy it to {endpoint.certificates}/ca.crt",
+            f"CA in the registries file, or copy it to {endpoint.certificates}/ca.crt"
+            + ("; for the CA of a proxy, set SSL_CERT_FILE" if proxy_of(endpoint.url, os.environ) else ""),
         )
     if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is not an errno
         return RegistryUnavailable(
@@ -64,7 +65,7 @@ def _describe_route(url: str) -> str:
         return f"; the runtime uses the proxy {proxy}"
     if is_loopback(urlsplit(url).netloc):
         return ""
-    return "; the runtime uses no proxy for it: if it needs one, set HTTPS_PROXY, and run 'ctl down' and 'ctl up'"
+    return "; the runtime uses no proxy for it: if it needs one, set HTTPS_PROXY for this command"
 
 
 def _describe_secondary_error(err: aiohttp.ClientConnectorError, registry: str) -> str:

@@ -30,6 +30,7 @@ from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
 from knarr.ctl.local.state.settings_file import write_settings
+from knarr.network import proxy_variables
 from knarr.network.loopback.cluster import Cluster
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
@@ -60,6 +61,7 @@ def prepare(cluster: LocalCluster) -> None:
         layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
         write_settings(layout, settings)
         isolation.record(layout)
+        proxy_variables.pass_on(str(layout.run))
         if cluster.address_table:  # before any component starts, so that none sends the cluster's traffic elsewhere
             Cluster(cluster.address_table).create(settings.ranges)
         relocate(layout)

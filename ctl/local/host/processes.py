@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
+from knarr.network.proxy_variables import BACKGROUND_VARIABLE
 from knarr.processes.child import Child, start_daemon
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 TAIL_LINES = 15
 
 ENVIRONMENT = {
+    BACKGROUND_VARIABLE: "1",
     "PYTHONUNBUFFERED": "1",
     # Use two malloc arenas instead of one per thread. A process with many idle threads needs a third less memory.
     "MALLOC_ARENA_MAX": "2",

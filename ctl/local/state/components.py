@@ -20,6 +20,7 @@ from knarr.ctl.local.state.nodes import Node, gpu_shares_of, nodes, own_files
 from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux.host_access import is_localhost_exported
+from knarr.network import proxy_variables
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
@@ -339,6 +340,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
         f"--listen={files.runtime_endpoint}",
         f"--registries={cluster.layout.registries}",
         f"--borrowed-port-file={cluster.layout.run / BORROWED_PORT_FILE}",
+        _proxy_file(cluster),
+        _policy_holders(cluster),
         f"--pod-cidr={pod_cidr}",
         f"--cluster-cidr={','.join(settings.ranges)}",
         f"--cluster-dns={settings.cluster_dns}",
@@ -430,12 +433,16 @@ def registry(cluster: LocalCluster) -> Component:
     ]
     argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")  # 'ctl up' would not notice an omitted flag
     argv.append(f"--pulls={'everybody' if cluster.settings.shared_registry else 'owner'}")
-    argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
+    argv += [f"--pushes={cluster.settings.pushes}", _proxy_file(cluster), *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 
 
 def _address_table(cluster: LocalCluster) -> list[str]:
     return [f"--address-table={cluster.address_table}"] if cluster.address_table else []
+
+
+def _proxy_file(cluster: LocalCluster) -> str:
+    return f"--proxy-file={cluster.layout.run / proxy_variables.FILE}"
 
 
 def _policy_holders(cluster: LocalCluster) -> str:

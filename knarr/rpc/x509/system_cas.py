@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.network import proxy_variables
+
 BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Arch and Gentoo
     "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora
@@ -27,6 +29,7 @@ def system_ca_paths() -> list[Path]:
 
     ``SSL_CERT_FILE`` overrides the bundle, and ``SSL_CERT_DIR`` overrides the directories.
     """
+    proxy_variables.refresh()
     bundle = next(filter(os.path.isfile, BUNDLES), None) if sys.platform == "linux" else None
     directories = os.pathsep.join(DIRECTORIES)
     if bundle is None:
