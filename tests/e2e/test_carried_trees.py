@@ -243,7 +243,7 @@ def developing(directory: Directory, place: str, **rule: object) -> Iterator[Sid
     web = {"build": {"context": ".", "network": "none"}, "stop_grace_period": "0s", "develop": {"watch": watch}}
     directory.save("compose.yaml", json.dumps({"services": {"web": web}}))
     try:
-        with directory.running(f"ctl dev --run-on {place}") as output:
+        with directory.running(f"ctl dev {directory.flags_for(place)}") as output:
             output.expect("Watching for changes")
             prefix = f"ctl container exec -i {directory.path.name}-web-1"
             inside = Side(directory.host, "/trees", prefix if place == "engine" else "ctl exec -i deployment/web --")

@@ -65,7 +65,7 @@ class Chart(Project):
         releases = Releases(self.client, self.objects, None, without_images)
         errors = []
         releases.reset(Plan(application, application.documents))
-        run_blocking(self.applier.apply(plain, False, True))
+        run_blocking(self.applier.apply(plain, True))
         releases.request({}, ())
 
         def is_done():

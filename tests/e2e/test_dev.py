@@ -117,6 +117,13 @@ class Directory:
             output.process.wait()
             print(output.path.read_text())
 
+    def flags_for(self, place: str) -> str:
+        """Return the flags with which ``ctl dev`` runs the Compose project on the "engine", or converted, on "pods"."""
+        if place == "engine":
+            return ""
+        self.sh("ctl compose convert -o pods.yaml")
+        return "-f pods.yaml"
+
     def expect_page(self, url: str, text: str) -> None:
         until(lambda: text in self.sh(f"curl -s --max-time 5 {url}", check=False), f"{text!r} at {url}", TIMEOUT_S)
 
@@ -309,8 +316,7 @@ def test_a_pod_that_cannot_unpack_files_is_replaced(app: Directory, restriction:
     app.sh(f"ctl dev --down {namespace}")
 
 
-@mainly_on("pods")
-def test_a_terminal_shows_the_services_and_takes_keys(app: Directory, place: str) -> None:
+def test_a_terminal_shows_the_services_and_takes_keys(app: Directory) -> None:
     namespace = f"--namespace={app.path.name}"
     chatter = "import signal, sys, time; signal.signal(15, lambda *_: sys.exit()); print('worker up'); time.sleep(999)"
     worker = {"image": "tools", "command": ["python3", "-uc", chatter], "restart": "always"}
@@ -318,7 +324,7 @@ def test_a_terminal_shows_the_services_and_takes_keys(app: Directory, place: str
     app.save("compose.yaml", json.dumps({"services": {"web": web, "worker": worker, "unused": worker}}))
     app.save("Dockerfile", DOCKERFILE.replace("FROM tools", "FROM late-base"))
     app.sh("ctl up && ctl image tag tools late-base")
-    command = ["ctl", "dev", namespace, f"--run-on={place}", "web"]
+    command = ["ctl", "dev", namespace, "web"]
     with in_terminal([*app.host.as_user, "env", f"--chdir={app.path}", *command]) as terminal:
         terminal.expect("1 web     ready      http://localhost:8300 https://web.")
         terminal.expect("\n2 worker  ready\n[all]")
@@ -376,9 +382,9 @@ def test_checkouts_run_their_own_builds_and_remove_their_images(app: Directory) 
     def pinned() -> list[str]:
         return re.findall(r"^checkout +dev-\S+", app.sh("ctl image ls"), re.M)
 
-    with other.running("ctl dev -n co-other --run-on pods"):
+    with other.running(f"ctl dev -n co-other {other.flags_for('pods')}"):
         expect("co-other", "other 1")
-    with app.running("ctl dev -n co-main --run-on pods") as output:
+    with app.running(f"ctl dev -n co-main {app.flags_for('pods')}") as output:
         expect("co-main", "main 1")
         assert output.path.read_text().count("Image checkout Building") <= 1
         other.sh("ctl compose build z web && ctl delete pods --all -n co-other")

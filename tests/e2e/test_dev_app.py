@@ -4,7 +4,6 @@ A front end calls an API, which stores an order in PostgreSQL, where a worker co
 """
 
 import json
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -188,10 +187,9 @@ def forwarded(shop: Directory) -> Iterator[None]:
             forwarder.terminate()
 
 
-@pytest.mark.parametrize("flags", ["", "--run-on pods"], ids=["default", "pods"])
-def test_the_application_runs_from_compose(shop: Directory, flags: str) -> None:
+def test_the_application_runs_from_compose(shop: Directory) -> None:
     shop.save("compose.yaml", COMPOSE)
-    with shop.running(f"ctl dev -n compose {flags}") as output:
+    with shop.running("ctl dev -n compose") as output:
         output.expect(r"postgresql://127.0.0.1:5432")
         wait_for_debug_server(shop)
         stop_at_a_breakpoint(shop)
@@ -200,30 +198,6 @@ def test_the_application_runs_from_compose(shop: Directory, flags: str) -> None:
             shop.sh(f"{POSTGRES}/psql -h 127.0.0.1 -U shop postgres -tAc 'select name from orders limit 1'") == "tea\n"
         )
         assert "is not ready" not in output.path.read_text()
-
-
-def test_a_project_on_pods_moves_to_the_engine_with_its_database(shop: Directory) -> None:
-    """It follows the steps that ``ctl dev`` prints."""
-    dev = "ctl dev -n database"
-    in_db = "ctl compose -p database-database exec -T -e PGHOST=127.0.0.1 db"
-    psql = f"{in_db} {POSTGRES}/psql -qtA postgres"
-    shop.save("compose.yaml", re.sub(r"(?s)  migrate:.*\nvolumes:", "volumes:", COMPOSE))
-    with shop.running(f"{dev} --run-on pods") as output:
-        output.expect("deployment/db is ready")
-    shop.sh(f"{psql} -c \"create table orders as select 'tea'\"")
-    with shop.running(dev) as output:
-        steps = output.expect(r"(?s)Run '(.*?)',.*? then '(.*?)'.*volumes with '(.*?)'.*deployment/db is ready")
-    stop, start, delete_old_volumes = steps.groups()
-    shop.sh(f"{in_db} {POSTGRES}/pg_dumpall > dump.sql && {stop}")
-    with shop.running(start) as output:
-        output.expect("service db is ready")
-    shop.sh(f"{psql} < dump.sql && {delete_old_volumes}")
-    assert shop.sh("ctl get pvc -n database -o name") == ""
-    shop.sh(f"{dev} --down")
-    with shop.running(dev) as output:
-        output.expect("service db is ready")
-        assert "pods" not in output.path.read_text()
-    assert shop.sh(f"{psql} -c 'table orders'") == "tea\n"
 
 
 def test_the_application_runs_from_a_chart(shop: Directory) -> None:

@@ -1,4 +1,4 @@
-"""A Compose file means the same under ``ctl dev`` as under ``ctl compose up`` and ``run``, with and without root."""
+"""A Compose file means the same under ``ctl dev``, ``ctl compose up`` and ``run``, with and without root."""
 
 import json
 import os
@@ -96,8 +96,8 @@ def project(host: Host, request: pytest.FixtureRequest) -> Directory:
     return directory
 
 
-def test_each_key_that_dev_accepts_without_a_warning_is_observed() -> None:
-    """tests/unit/ctl/compose/test_local.py requires a warning for the other keys of ``up``."""
+def test_each_key_that_convert_accepts_without_a_warning_is_observed() -> None:
+    """tests/unit/ctl/compose/test_export.py requires a warning for the other keys of ``up``."""
     observed = {key for keys, _ in EFFECTS.values() for key in keys.split()}
     assert parse_table(CONVERT.implemented["services"]).keys() - observed == NOT_OBSERVED
     assert observed - {"volumes"} <= UP.supported("services").keys()
@@ -109,8 +109,8 @@ def started(project: Directory, command: str) -> Iterator[Path]:
     if command == "dev":
         try:
             project.host.prepare("ctl up")
-            with project.running(f"ctl dev -n {project.path.name} --run-on pods") as output:
-                output.expect(r"deployment/seed has completed")
+            with project.running(f"ctl dev -n {project.path.name}") as output:
+                output.expect(r"service seed has completed")
                 yield output.path
         finally:
             project.sh(f"ctl dev --down --volumes -n {project.path.name}")
@@ -125,7 +125,7 @@ def started(project: Directory, command: str) -> Iterator[Path]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("command", ["up", "run", "dev"])
-def test_each_key_has_its_effect_or_a_warning(project: Directory, command: str) -> None:
+def test_each_key_has_its_effect(project: Directory, command: str) -> None:
     for path in Path(__file__).with_name("compose_keys").glob("[Da-z]*"):
         project.save(path.name, path.read_text())
     for name, text in {"readable": "text", "writable": "", ".env": "TOKEN=secret"}.items():
@@ -136,20 +136,17 @@ def test_each_key_has_its_effect_or_a_warning(project: Directory, command: str) 
     def lines(name: str) -> list[str]:
         return (out / name).read_text().split() if (out / name).exists() else []
 
-    with started(project, command) as output:
+    with started(project, command):
         until(lambda: (out / "app.json").exists() and lines("seed"), "the report of app", TIMEOUT_S)
         until(lambda: len(lines("scaled") + lines("replicated")) >= 4, "all replicas", TIMEOUT_S)
         observed = {key: value for path in out.glob("*.json") for key, value in json.loads(path.read_text()).items()}
         observed["ports"] = project.host.run("python3", "-c", CONNECT).stdout.split()
         observed["on the host"] = (project.path / "writable").read_text()
         observed |= {name: lines(name) for name in ("order", "seed", "broken", "scaled", "replicated")}
-        warnings = "\n".join(re.findall("Warning: (.*)", output.read_text()))
     differences = {
         name: observed[name]
-        for name, (keys, value) in EFFECTS.items()
-        if observed[name] != value
-        and (project.host.is_root or not name.endswith("limits"))  # this user has no cgroups
-        and not (command == "dev" and re.search(rf"omitted: .*\b{keys}\b", warnings))
+        for name, (_, value) in EFFECTS.items()
+        if observed[name] != value and (project.host.is_root or not name.endswith("limits"))  # this user has no cgroups
     }
     assert not differences
 
@@ -166,31 +163,6 @@ def server(text: str, *ports: str, **more: object) -> dict:
     }
 
 
-@pytest.mark.long
-def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory) -> None:
-    namespace = f"-n {project.path.name}"
-    web = server("one", "127.0.0.1:15432:5432", "8400:8000", "8401:8000", healthcheck={"test": "exit 1"})
-    waiting = server("late", "8409:8000", depends_on={"web": {"condition": "service_healthy"}})
-    project.save("compose.yaml", json.dumps({"services": {"web": web, "late": waiting}}))
-    project.host.prepare("ctl up")
-    with project.running(f"ctl dev {namespace} --run-on pods") as output:
-        output.expect("deployment/late is waiting for web to be healthy")
-        for place in ("127.0.0.1:15432", "localhost:8400", f"{ADDRESS}:8401"):
-            project.expect_page(place, "one")
-        assert "one" not in project.sh(f"curl -s {ADDRESS}:15432", check=False)
-        urls = project.sh(f"ctl url service/web --all --timeout 60s {namespace} 2> /dev/null").split()
-        assert urls == ["http://127.0.0.1:8400", "http://127.0.0.1:8401", "postgresql://127.0.0.1:15432"]
-        assert "late" not in project.sh(f"ctl get pods {namespace}")
-        web = server("two", "8400:8000", "8402:8000", healthcheck={"test": "exit 0", "interval": "1s"})
-        project.save("compose.yaml", json.dumps({"services": {"web": web, "late": waiting}}))
-        output.expect("service/late-published: http://localhost:8409")
-        for place in ("localhost:8400", "localhost:8402"):
-            project.expect_page(place, "two")
-        assert "two" not in project.sh("curl -s localhost:8401 localhost:15432", check=False)
-        assert "Warning" not in output.path.read_text()
-    project.sh(f"ctl dev --down {namespace}")
-
-
 PICKY = """
 import http.server, os
 class Page(http.server.BaseHTTPRequestHandler):
@@ -202,73 +174,34 @@ http.server.ThreadingHTTPServer(("", 8000), Page).serve_forever()
 """
 
 
-@test_dev.mainly_on("pods")
-def test_a_url_that_fails_is_reported_and_down_takes_the_file(project: Directory, place: str) -> None:
+def test_a_url_that_fails_is_reported_and_down_takes_the_file(project: Directory) -> None:
     dev = f"ctl dev -n {project.path.name}"
     web = server("", "8430:8000", command=["python3", "-c", PICKY])
     project.save("compose.yaml", json.dumps({"services": {"web": web}}))
     project.save("other.yaml", json.dumps({"name": "other", "services": {"web": web}}))
     project.host.prepare("ctl up")
-    with project.running(f"{dev} --run-on {place}") as output:
+    with project.running(dev) as output:
         output.expect("web: http://localhost:8430 responds with 500")
         project.sh(f"{dev} --exec web -- mkdir /dev/shm/fixed")
         output.expect("web: http://localhost:8430 works now")
         output.expect(r"web: https://web\.\S+ responds with 400")
     assert "nothing was deleted" in project.sh(f"{dev} --down -f other.yaml", check=False)
-    assert re.search("web deleted|web-1 Removed", project.sh(f"{dev} --down -f compose.yaml"))
-    assert "web" not in project.sh(f"ctl get pods -n {project.path.name}")
+    assert "web-1 Removed" in project.sh(f"{dev} --down -f compose.yaml")
+    assert "web" not in project.sh(f"ctl container ps -a --filter name={project.path.name}")
 
 
 @pytest.mark.long
 def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
     name = project.path.name
-    other = Directory(project.host, project.path / "other")
     project.save("compose.yaml", json.dumps({"services": {"web": server("compose", "8410:8000")}}))
-    other.save("compose.yaml", json.dumps({"services": {"web": server("other", "8411:8000")}}))
     project.sh("ctl up && ctl compose up -d")
-    with other.running(f"ctl dev -n {name}-other --run-on pods") as output:
-        output.expect("service/web-published: http://localhost:8411")
-    listen = "import socket, sys; s = socket.create_server(('127.0.0.1', 8412)); print(flush=True); sys.stdin.read()"
-    project.host.hold(project.host.as_user, f'exec python3 -c "{listen}"')
-    ports = ("8410:8000", "8411:8000", "8412:8000", "8413:8000")
-    project.save("compose.yaml", json.dumps({"services": {"web": server("dev", *ports)}}))
-    for _ in range(2):  # the second run must not take its own port for another's
-        with project.running(f"ctl dev -n {name} --run-on pods") as output:
-            output.expect(f"port 8410 .* {name}-web-1 of the Compose project {name} .* engine -p {name} stop'")
-            output.expect(f"port 8411 .* deployment/web in namespace {name}-other has it")
-            output.expect(r"port 8412 .* python3 \(pid \d+\) has it")
-            project.expect_page(output.expect(r"service/web-published: (\S+)")[1], "dev")
-            for port, text in {8410: "compose", 8411: "other", 8413: "dev"}.items():
-                project.expect_page(f"127.0.0.1:{port}", text)
-            assert "port 8413" not in output.path.read_text()
-    assert f"to deployment/web in namespace {name}-other" in other.sh("ctl compose --run-on engine up -d", check=False)
-    other.sh(f"ctl compose --run-on engine down && ctl dev --down -n {name}-other")
-    project.sh(f"ctl compose --run-on engine down && ctl dev --down -n {name}")
+    taken = project.sh("! ctl compose -p other up -d")
+    project.sh("ctl compose down && ctl compose -p other down")
+    assert re.search(f"{name}-web-1 of the Compose project {name}.*'ctl compose -p {name} stop'", taken)
 
 
 @pytest.mark.long
-def test_a_replaced_file_reaches_the_pod_and_a_failed_job_runs_again(project: Directory) -> None:
-    namespace = f"-n {project.path.name}"
-    mounts = {"image": "compose-tools", "volumes": ["./page:/site/index.html"], "stop_grace_period": "0s"}
-    web = {**mounts, "command": "python3 -m http.server -d /site", "ports": ["8420:8000"]}
-    web["depends_on"] = {"migrate": {"condition": "service_completed_successfully"}}
-    migrate = {"image": "compose-tools", "volumes": [".:/src"], "command": "sh -c 'echo >> /src/runs; cat /src/page'"}
-    project.save("compose.yaml", json.dumps({"services": {"web": web, "migrate": migrate}}))
-    project.host.prepare("ctl up")
-    with project.running(f"ctl dev {namespace} --run-on pods") as output:
-        output.expect("job/migrate is not ready")
-    project.save("page", "one")
-    with project.running(f"ctl dev {namespace} --run-on pods"):
-        project.expect_page("localhost:8420", "one")
-        project.save("page", "two")
-        project.expect_page("localhost:8420", "two")
-    assert (project.path / "runs").read_text() == "\n\n"
-    project.sh(f"ctl dev --down {namespace}")
-
-
-@pytest.mark.parametrize("place", ["engine", "pods"])
-@pytest.mark.long
-def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory, place: str) -> None:
+def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory) -> None:
     def write_hook(code: str) -> None:
         show = "import time; print('serving', open('/data/state').read(), flush=True); time.sleep(600)"
         service = {"build": ".", "entrypoint": ["python3", "-c"], "command": [show], "stop_grace_period": "1s"}
@@ -281,7 +214,7 @@ def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory, p
     dev = f"ctl dev -n {project.path.name}"
     project.host.prepare("ctl up")
     try:
-        with project.running(f"{dev} --run-on {place}") as output:
+        with project.running(dev) as output:
             output.expect("stuck 1")
             write_hook("open('/data/state', 'a').write(open('/list').read())")
             output.expect("serving one")

@@ -1,4 +1,4 @@
-"""On pods, a Compose service with ``network_mode: none`` or only internal networks is confined as in Docker."""
+"""Converted to pods, a Compose service with ``network_mode: none`` or only internal networks is confined."""
 
 import pytest
 from e2e import test_dev, test_dev_compose
@@ -43,7 +43,7 @@ def test_a_service_reaches_only_its_own_networks(project: Directory) -> None:
         until(lambda: project.sh(command, check=False).split() == words.split(), f"{name} to see {words}", TIMEOUT_S)
 
     try:
-        with project.running(f"ctl dev {namespace} --run-on pods"):
+        with project.running(f"ctl dev {namespace} {project.flags_for('pods')}"):
             expect("both", "eth0 lo default inside both outside")
             expect("outside", "eth0 lo default both outside")
             expect("inside", "eth0 lo inside both")

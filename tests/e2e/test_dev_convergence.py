@@ -75,7 +75,7 @@ class Project:
             await settle_ownership(self.objects, None, self.origin, take_over)
             await self.applier.recover(loaded, {*map(key_of, loaded)})
         prepare(loaded, self.objects.project, lambda container: None, {})
-        await self.applier.apply(loaded, False, True)
+        await self.applier.apply(loaded, True)
         self.is_running = True
 
     async def all(self, cls):
@@ -209,7 +209,7 @@ def test_whenever_it_says_ready_it_equals_a_fresh_deployment(host, name, seed):
         assert edited == session.state()
     session.take_down()
     assert session.log.count("Helm release other upgraded") == (name == "skaffold")
-    if name not in ("compose", "engine"):
+    if name != "engine":
         for key in ("Note", "sample"), ("CronJob", "nightly"), ("Deployment", "api"):
             assert [files["own"] for files in edited[key][1]] == [application.own]
 

@@ -1,7 +1,6 @@
 """A Compose project runs on the engine by default, where ``ctl dev`` and ``ctl compose watch`` keep its containers."""
 
 import json
-import re
 
 import pytest
 from e2e import test_dev, test_dev_services
@@ -148,17 +147,3 @@ def test_urls_follow_a_container_and_only_its_members_resolve_services(app: Dire
     app.sh(f"{compose_of(app)} restart web && ctl trust --print > ca.crt")
     assert json.loads(app.sh(inspect % "web"))["knarr"]["IPAddress"] != address
     app.expect_page(f"--cacert ca.crt {url}", "one")
-
-
-@pytest.mark.long
-def test_a_project_on_pods_says_once_how_to_move(app: Directory, dev: str) -> None:
-    save_services(app, db=shell("echo found $(cat /data/row).; echo row > /data/row", volumes=["data:/data"]))
-    with app.running(f"{dev} --run-on pods") as output:
-        output.expect(r"found \.")
-    app.sh(f"{dev} --down")
-    notices = []
-    for _ in range(2):
-        with app.running(dev) as output:
-            output.expect(r"found row\.")
-        notices += re.findall(r"(?s)Running on pods, because.*?--run-on engine'", output.path.read_text())
-    assert len(notices) == 1 and f"'{dev} --down'" in notices[0]

@@ -131,7 +131,7 @@ def growth(samples: list[Footprints]) -> list[str]:
 
 def test_resources_level_off_during_a_week_of_saves(app: Directory) -> None:
     samples = []
-    with app.running("prlimit --nofile=1024 ctl dev --run-on pods") as output:
+    with app.running(f"prlimit --nofile=1024 ctl dev {app.flags_for('pods')}") as output:
         output.expect("Watching for changes")
         started_at = time.monotonic()
         for number in range(SAVES):

@@ -129,7 +129,7 @@ def test_uninstalling_leaves_nothing(project: Directory) -> None:
     service = {"image": "compose-tools", "user": "1000", "command": "sleep 999", "volumes": ["data:/data"]}
     project.save("compose.yaml", json.dumps({"services": {"app": service}, "volumes": {"data": {}}}))
     project.sh("ctl up && ctl compose up -d && ctl envtest")
-    with project.running(f"ctl dev -n {project.path.name} --run-on pods") as output:
+    with project.running(f"ctl dev -n {project.path.name} {project.flags_for('pods')}") as output:
         output.expect("deployment/app is ready")
     assert processes()
     check_page(shell_in(project), DOCS / "operate/uninstall.md")

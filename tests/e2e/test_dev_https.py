@@ -82,9 +82,9 @@ def port_of(host: Host) -> str:
 def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host: Host) -> None:
     first, second = project(host, "one/shop", "web", 8500), project(host, "two/shop", "web", 8501)
     url = f"https://web.shop.localhost{port_of(host)}"
-    with first.running("ctl dev --run-on=pods") as output:
-        output.expect(f"(?s)service/web-local: http://localhost:8500\n.*service/web-local: {url}\n.*'ctl trust'")
-    with second.running("ctl dev --run-on=engine") as output:
+    with first.running(f"ctl dev {first.flags_for('pods')}") as output:
+        output.expect(f"(?s)service/web-local: {url}\n.*'ctl trust'")
+    with second.running("ctl dev") as output:
         other_url = output.expect(rf"service web: (https://web\.shop-\w{{8}}\.localhost{port_of(host)})\n")[1]
     curl = "curl -sS --cacert ca.crt -w ' %{http_version}'"
     assert first.sh(f"{curl} {url}") == "one/shop by https 2"
@@ -108,25 +108,23 @@ def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host:
 
     with second.running("ctl dev") as output:  # the short name is free now
         output.expect(f"service web: {other_url}\n")
-    second.sh("ctl dev --down --run-on=engine")
+    second.sh("ctl dev --down")
     assert "web" not in second.sh("ctl get services")
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("place", ["pods", "engine"])
-def test_the_names_move_when_a_project_publishes_443(host: Host, place: str) -> None:
-    first, second = project(host, f"first-{place}", "web", 8502), project(host, f"second-{place}", "tls", 443)
-    with first.running("ctl dev --run-on=engine") as output:
-        output.expect(f"https://web.first-{place}.localhost{port_of(host)}\n")
-    with second.running(f"ctl dev --run-on={place}") as output:
-        second.expect_page(f"http://127.0.0.1{port_of(host) or ':443'}", f"second-{place} by None")
-        output.expect(f"https://tls.second-{place}.localhost:21443")
-    url = f"https://web.first-{place}.localhost:21443"
+def test_the_names_move_when_a_project_publishes_443(host: Host) -> None:
+    first, second = project(host, "first", "web", 8502), project(host, "second", "tls", 443)
+    with first.running("ctl dev") as output:
+        output.expect(f"https://web.first.localhost{port_of(host)}\n")
+    with second.running("ctl dev") as output:
+        second.expect_page(f"http://127.0.0.1{port_of(host) or ':443'}", "second by None")
+        output.expect("https://tls.second.localhost:21443")
+    url = "https://web.first.localhost:21443"
     assert first.sh("ctl url --https web") == f"{url}\n"
-    assert first.sh(f"curl -sS --cacert ca.crt {url}") == f"first-{place} by https"
+    assert first.sh(f"curl -sS --cacert ca.crt {url}") == "first by https"
     second.sh("ctl dev --down")
     first.sh("ctl dev --down")
-    until(lambda: "tls" not in first.sh("ctl get pods"), "the port to be free", TIMEOUT_S)
 
 
 def browse(directory: Directory, url: str) -> str:

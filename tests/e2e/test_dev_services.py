@@ -63,9 +63,10 @@ def test_a_failed_or_slow_build_delays_no_other_service(app: Directory, dev: str
     app.save("worker/code", "echo no compiler; exit 1")
     client = shell("echo up", depends_on=["worker"])
     save_services(app, worker=shell("sh /code", build="worker"), api=shell("sh /code", build="api"), client=client)
-    with app.running(f"{dev} --run-on {place}") as output:
+    flags = app.flags_for(place)
+    with app.running(f"{dev} {flags}") as output:
         output.expect(r"\napi +\| one")
-        expect_states(app, api="ready", worker="failed", client="starting")
+        expect_states(app, api="ready", worker="failed", client="starting" if place == "engine" else "ready")
         worker = statuses(app)["worker"]
         assert worker["buildLog"].split("\n")[worker["buildErrorLine"]].startswith("error: ")
         assert "no compiler" in worker["buildLog"] and "no compiler" not in statuses(app)["api"]["buildLog"]
@@ -81,7 +82,7 @@ def test_a_failed_or_slow_build_delays_no_other_service(app: Directory, dev: str
         app.save("api/code", "echo two")
         output.expect(r"\napi +\| two")
         expect_states(app, api="ready", worker="building")
-    with app.running(f"{dev} --logs api") as output:  # a new run leaves the unbuilt service as it is
+    with app.running(f"{dev} {flags} --logs api") as output:  # a new run leaves the unbuilt service as it is
         output.expect("api is ready")
         assert app.sh(f"{dev} --exec worker -- sh /code") == "fixed\n"
         assert not re.search("worker is ready|deleted|Removed", output.path.read_text())
@@ -108,7 +109,7 @@ def collecting_alarms(app: Directory) -> Iterator[list[str]]:
         collector.result()
 
 
-@pytest.mark.parametrize("source", ["manifests", "pods", "engine"])
+@pytest.mark.parametrize("source", ["manifests", "engine"])
 @pytest.mark.long
 def test_a_healthy_project_raises_no_alarm(app: Directory, dev: str, source: str) -> None:
     if source == "manifests":
@@ -119,16 +120,15 @@ def test_a_healthy_project_raises_no_alarm(app: Directory, dev: str, source: str
         app.save("k8s/web.yaml", test_dev.manifests())
     else:
         app.save("server.py", SERVER.replace("signal.SIGTERM", "signal.SIGINT"))  # it uses its whole grace period
-        grace = "7s" if source == "pods" else "1s"  # longer than a pod may take to be scheduled
         migrated = {"migrate": {"condition": "service_completed_successfully"}}
         save_services(
             app,
             db=shell("true", healthcheck={"test": "exit 0", "interval": "1s"}, volumes=["data:/data"]),
             migrate={"image": "tools", "command": "sh -c true", "depends_on": {"db": {"condition": "service_healthy"}}},
-            web={"build": ".", "ports": ["8500:8000"], "stop_grace_period": grace, "depends_on": migrated},
+            web={"build": ".", "ports": ["8500:8000"], "stop_grace_period": "1s", "depends_on": migrated},
         )
     with collecting_alarms(app) as alarms:
-        with app.running(dev if source == "manifests" else f"{dev} --run-on {source}") as output:
+        with app.running(dev) as output:
             url = output.expect(r"service.web\S*: (\S+)\n")[1]
             app.expect_page(url, "one")
             app.save("site/index.html", "two")
@@ -144,7 +144,7 @@ def test_a_healthy_project_raises_no_alarm(app: Directory, dev: str, source: str
 @mainly_on("pods")
 def test_a_command_runs_in_a_service(app: Directory, dev: str, place: str) -> None:
     save_services(app, exec=shell("true", environment={"WORD": "set"}), other=shell("true"))
-    with app.running(f"{dev} --run-on {place} exec") as output:
+    with app.running(f"{dev} {app.flags_for(place)} exec") as output:
         output.expect("exec is ready")
         assert (
             app.sh(f"echo input | {dev} --exec exec -- sh -c 'cat; echo $WORD; exit 7'; echo $?") == "input\nset\n7\n"
@@ -158,13 +158,14 @@ def test_a_command_runs_in_a_service(app: Directory, dev: str, place: str) -> No
         assert terminal.process.wait(TIMEOUT_S) == 3
 
 
-@mainly_on("pods")
+@mainly_on("engine")
 def test_generated_files_come_back_and_a_reset_deletes_data(app: Directory, dev: str, place: str) -> None:
     rule = {"path": "site", "action": "sync", "target": "/site"}
     save_services(app, db=shell("true", build=".", volumes=["data:/data"], develop={"watch": [rule]}))
-    with app.running(f"{dev} --run-on {place}") as output:
+    flags = app.flags_for(place)
+    with app.running(f"{dev} {flags}") as output:
         output.expect("db is ready")
-    printed = app.sh(f"{dev} --exec db -- sh -c 'echo new >/site/lock; echo old >/data/row'")
+    printed = app.sh(f"{dev} {flags} --exec db -- sh -c 'echo new >/site/lock; echo old >/data/row'")
     assert "Copied to the host: site/lock" in printed and (app.path / "site/lock").read_text() == "new\n"
     assert "add --yes" in app.sh(f"! {dev} --reset db </dev/null")
     app.sh(f"{dev} --reset db --yes")
@@ -205,7 +206,7 @@ def test_the_engine_keeps_addresses_and_data(app: Directory, dev: str) -> None:
         app.expect_page(f"{url}/node_modules/", "two")
         app.save("server.py", "raise SystemExit('no database')")
         output.expect("back_end is not ready: .*exited with code 1.*no database")
-    assert "its data cannot be moved" in app.sh(f"! {dev} --run-on pods")
+    assert "ctl compose convert" in app.sh(f"! {dev} --run-on pods")
     app.sh(f"{dev} --down")
     app.save("server.py", SERVER)
     app.path = app.path.rename(app.path.with_name("renamed"))
@@ -227,7 +228,7 @@ def test_the_engine_leaves_what_others_created(app: Directory, dev: str) -> None
     for directory in (app, twin):
         save_services(directory, db=shell("echo one", volumes=["data:/data"]))
     app.sh(f"ctl compose -p {name} up -d")
-    assert f"belongs to the project {name} in {app.path}:" in twin.sh(f"! {dev} --run-on engine")
+    assert f"belongs to the project {name} in {app.path}:" in twin.sh(f"! {dev}")
     with app.running(dev) as output:
         output.expect("(?s)Updating the containers of 'compose up'.*db is ready")
         save_services(app, db=shell("echo two", volumes=["data:/data"]), added=shell("true"))
@@ -240,37 +241,17 @@ def test_the_engine_leaves_what_others_created(app: Directory, dev: str) -> None
 
 
 @pytest.mark.long
-def test_a_project_stays_on_pods_with_its_data(app: Directory, dev: str) -> None:
-    db = shell("echo found $(cat /data/row).; echo row > /data/row", volumes=["data:/data"])
-    save_services(app, db=db)
-    with app.running(f"{dev} --run-on pods") as output:
-        output.expect(r"found \.")
-    assert "its data cannot be moved" in app.sh(f"! {dev} --run-on engine")
-    app.sh(f"{dev} --down")
-    save_services(app, db=db, my_cache=shell("true"))
-    with app.running(dev) as output:
-        output.expect(r"(?s)Running on pods, because.*Warning: [^\n]*my_cache.*found row\.")
-    app.sh(f"{dev} --down")
-    with app.running(f"{dev} --run-on engine") as output:
-        output.expect(r"(?s)Warning: the project's data on pods is kept.*found \.")
-    app.sh(f"{dev} --down")
-    assert "choose with --run-on" in app.sh(f"! {dev}")
-    app.sh(f"{dev} --down --volumes --run-on engine")
-    with app.running(dev) as output:
-        output.expect(r"found row\.")
-
-
-@pytest.mark.long
 @in_both_places
 def test_a_file_that_is_saved_during_a_build_is_synced(app: Directory, dev: str, place: str) -> None:
     app.save("compose.yaml", test_dev.compose_file(ports=["8520:8000"]))
     app.save("Dockerfile", DOCKERFILE + f"RUN echo {place}; python3 -c 'import time; time.sleep(8)'\n")
-    with app.running(f"{dev} --run-on {place} --verbose") as output:
+    with app.running(f"{dev} {app.flags_for(place)} --verbose") as output:
         output.expect(rf"\[web\] {place}")
         app.save("site/index.html", "two")
-        app.expect_page("localhost:8520", "two")
+        url = output.expect(r"service.web\S*: (http://\S+)\n")[1]
+        app.expect_page(url, "two")
         app.save("site/index.html", "three")
-        app.expect_page("localhost:8520", "three")
+        app.expect_page(url, "three")
 
 
 @pytest.mark.long
@@ -284,7 +265,7 @@ def test_the_engine_starts_a_service_again_only_for_a_reason(app: Directory, dev
         "seed": {"image": "tools", "command": "sh -c 'echo seeded'"},
     }
     save_services(app, **services)
-    with app.running(f"{dev} --run-on engine") as output:
+    with app.running(dev) as output:
         output.expect(r"(?s)cannot reach api.*proxy is ready")
         save_services(app, **services, added=shell("true"))
         output.expect("added is ready")
@@ -294,13 +275,12 @@ def test_the_engine_starts_a_service_again_only_for_a_reason(app: Directory, dev
 
 
 @pytest.mark.long
-@in_both_places
-def test_a_server_is_ready_only_when_it_listens(app: Directory, dev: str, place: str) -> None:
+def test_a_server_is_ready_only_when_it_listens(app: Directory, dev: str) -> None:
     script = "echo waiting; until [ -e /flags/go ]; do python3 -c 'import time; time.sleep(0.3)'; done"
     app.save("flags/other", "")
     web = shell(f"{script}; python3 -m http.server", ports=["8590:8000"], volumes=["./flags:/flags"])
     save_services(app, web=web, later=shell("true", depends_on=["web"]))
-    with app.running(f"{dev} --run-on {place}") as output:
+    with app.running(dev) as output:
         output.expect("later is ready")
         assert "web is ready" not in output.path.read_text()
         app.save("flags/go", "")

@@ -139,9 +139,8 @@ def test_a_project_on_the_engine(shop: Shop) -> None:
     shop.define(
         {"services": {"db": SERVICE | {"volumes": ["own:/a", "outer:/b"]}}, "volumes": volumes}, file="compose.yaml"
     )
-    shop.sh(re.search("ctl container volume .*", shop.start(f"{shop.dev} --run-on engine"))[0])
-    shop.start(f"{shop.dev} --run-on engine", last="db is ready")
-    shop.follow("ctl dev --down[^']*", f"{shop.dev} --run-on pods")
+    shop.sh(re.search("ctl container volume .*", shop.start())[0])
+    shop.start(last="db is ready")
     shop.sh(re.search("Volume .* kept: '(.*)'", shop.sh(f"{shop.dev} --down"))[1])
     assert shop.namespace not in shop.sh("ctl container volume ls")
 
@@ -151,9 +150,9 @@ def test_a_service_that_is_stopped_and_whose_port_is_taken(shop: Shop) -> None:
     shop.define({"services": {"db": SERVICE | {"ports": ["18432:80"]}}}, file="compose.yaml")
     shop.sh("ctl compose -p other up -d")
     execute = f"{shop.dev} --exec db -- sh -c true"
-    start = re.search("start it with '(.*)'", shop.sh(execute, check=False))[1] + " --run-on pods"
-    shop.sh(re.search("is not opened.* run '(.*?)'", shop.start(start))[1])
-    assert "is not opened" not in shop.start(start)
+    start = re.search("start it with '(.*)'", shop.sh(execute, check=False))[1]
+    shop.sh(re.search("run '(ctl compose .*?)'", shop.start(start, last=" stop'"))[1])
+    assert " stop'" not in shop.start(start, last="service db")
     until(lambda: shop.sh(f"{execute} && echo done"), "the container", TIMEOUT_S, retry_on=AssertionError)
     shop.sh(f"{shop.dev} --down && ctl compose -p other down")
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from e2e import test_dev
-from e2e.test_dev import CREATE_TOOLS, TIMEOUT_S, Directory, Host, Output, mainly_on
+from e2e.test_dev import CREATE_TOOLS, TIMEOUT_S, Directory, Host, Output
 from support.emulated_terminal import in_terminal
 from support.rootless_host import USER
 from support.waiting import until
@@ -382,14 +382,13 @@ volumes: {data: {}}
 """
 
 
-@mainly_on("engine")
 @pytest.mark.long
-def test_dev_builds_a_local_service_only_after_its_program(project: Directory, place: str) -> None:
+def test_dev_builds_a_local_service_only_after_its_program(project: Directory) -> None:
     project.save("compose.yaml", COMPOSE)
     project.save("Dockerfile", "FROM tools\nENV WORD=image\nCOPY server.py /\nCOPY built /\n")  # it lacks that file
-    local = "dev", "--run-on", place, "--local", "api", "--", "sh", "-c"
+    local = "dev", "--local", "api", "--", "sh", "-c"
     local += ("echo $$ > pid; until test -e go; do sleep 0.1; done; exec python3 server.py host 127.0.0.1",)
-    subject = "deployment/api" if place == "pods" else f"container/{project.path.name}-{project.path.name}-api-1"
+    subject = f"container/{project.path.name}-{project.path.name}-api-1"
 
     def await_response(text: str) -> None:
         until(lambda: project.sh("python3 ask.py 127.0.0.1:18000") == f"{text}\n", text, TIMEOUT_S)
@@ -406,7 +405,7 @@ def test_dev_builds_a_local_service_only_after_its_program(project: Directory, p
             await_response("host image")
             output.expect("client is ready")
             assert ctl(project, "dev --exec client -- python3 - api:8000 < ask.py") == "host image\n"
-            assert "Intercepted" in ctl(project, "get pods" if place == "pods" else "container ls")
+            assert "Intercepted" in ctl(project, "container ls")
             assert "failed" not in output.path.read_text()
             project.save("built", "")
             os.kill(int(Path(project.path, "pid").read_text()), signal.SIGTERM)

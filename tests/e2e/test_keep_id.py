@@ -234,10 +234,9 @@ def test_a_container_follows_a_stopped_one_of_its_project(project: Project) -> N
     assert project.owns("new")
 
 
-@pytest.mark.parametrize("target", ["pods", pytest.param("engine", marks=pytest.mark.long)])
-def test_dev_runs_an_unchanged_project(project: Project, target: str) -> None:
+def test_dev_runs_an_unchanged_project(project: Project) -> None:
     shop(project)
-    argv = [*project.host.as_user, "env", f"--chdir={project.path}", "ctl", "dev", "--run-on", target]
+    argv = [*project.host.as_user, "env", f"--chdir={project.path}", "ctl", "dev"]
     with subprocess.Popen(argv, stdin=subprocess.DEVNULL) as dev:
         try:
             until((project.path / "new").exists, "the service's file", 120)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from support import charts
 
-FORMATS = ("compose", "engine", "manifests", "kustomize", "chart", "skaffold")
+FORMATS = ("engine", "manifests", "kustomize", "chart", "skaffold")
 EDITS = (
     "page",
     "new page",
@@ -42,7 +42,7 @@ class Application:
 
     @property
     def flags(self) -> str:
-        return {"compose": "--run-on pods", "engine": "--run-on engine", "chart": "-f chart"}.get(self.format, "")
+        return "-f chart" if self.format == "chart" else ""
 
     def edit(self, kind: str, rng: random.Random) -> None:
         text = f"t{rng.randrange(10**6)}"
@@ -78,7 +78,7 @@ class Application:
         files |= {"worker/Dockerfile": f"{base}\nCOPY own /site/own", "worker/own": self.own}
         return files | getattr(self, f"_{self.format}")()
 
-    def _compose(self) -> dict[str, str]:
+    def _engine(self) -> dict[str, str]:
         common = {"environment": {"GREETING": self.greeting, "PART": self.part}}
         services = {
             "api": {"image": "api", "build": "api", "develop": _watch("api/site", "/site"), **common},
@@ -86,8 +86,6 @@ class Application:
         }
         services |= {"extra": {"image": "tools", "command": COMMAND}} if self.has_extra else {}
         return {"compose.yaml": json.dumps({"services": services})}
-
-    _engine = _compose
 
     def _manifests(self) -> dict[str, str]:
         return {"k8s/all.yaml": _join([self._definition(), *self._objects(), self._part()])}

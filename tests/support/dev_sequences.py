@@ -83,7 +83,7 @@ class Session(ExitStack):
             listing = f"ctl container ps -a --filter name={self.directory.path.name} --format '{{{{.Names}}}}'"
             return state | {"containers": sorted(self.directory.sh(listing).split())}
         read_image = cache(lambda image: self._dump(f"ctl container run --rm --network none {image}"))
-        kinds = "configmaps,deployments,cronjobs,services" + ",notes" * (self.application.format != "compose")
+        kinds = "configmaps,deployments,cronjobs,services,notes"
         for item in self._get(f"{kinds} -l knarr.dev/project"):
             content = {key: item.get(key) for key in ("spec", "data")} | {"labels": item["metadata"]["labels"]}
             text = re.sub(r'"(knarr.dev/revision|clusterIP)": "[^"]*"|"clusterIPs": [^]]*]', "", json.dumps(content))

@@ -45,5 +45,6 @@ def move_from_pods(context: Context, client: Client, project: Project) -> None:
 
 
 def _records(context: Context, client: Client) -> dict[str, Record]:
-    is_local = os.path.realpath(client.path) == os.path.realpath(context.engine_socket)
-    return read_records(context.layout.state_dir) if is_local else {}
+    records = read_records(context.layout.state_dir)
+    is_local = records and os.path.realpath(client.path) == os.path.realpath(context.engine_socket)
+    return records if is_local else {}

@@ -5,6 +5,7 @@ the copy in place. That rename fails if the volume is not empty. If the marker e
 the volume therefore got its files from that source.
 """
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -33,6 +34,8 @@ def copy(source: Path, target: Path, keep: Keep) -> None:
     remove_tree(unfinished)
     copy_tree(source, unfinished, keep)
     sync_tree(unfinished)
+    if has_files(target):  # before its record is replaced
+        raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), str(target))
     # The record says under which ID mapping the files have their owners.
     if record_path(source).exists():
         replace_file(record_path(target), record_path(source).read_bytes(), 0o600)

@@ -259,7 +259,7 @@ def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade(rootless, 
 
         append = ("sh", "-c", f"echo {stage} >>/data/rows; xargs </data/rows")
         assert ctl("compose", "-f", str(compose), "run", "--rm", "-T", "web", *append) == rows
-        assert ctl("container", "volume", "ls", "-q") == ""  # the command ran in a pod
+        assert ctl("container", "volume", "ls", "-q") == ("project_data\n" if stage == "new" else "")
 
         container = {"name": stage, "image": stage, "imagePullPolicy": "Never", "command": append}
         container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]

@@ -59,9 +59,12 @@ def project(request: pytest.FixtureRequest, cluster: Any, tmp_path: Path) -> Ite
     (directory / "Dockerfile").write_text(DOCKERFILE)
     (directory / "version").write_text("echo version one")
     (directory / "compose.yaml").write_text(json.dumps({"services": SERVICES, "volumes": {"data": {}}}))
-    command = [str(Path(sys.executable).with_name("ctl")), "dev", f"--run-on={request.param}"]
+    command = [str(Path(sys.executable).with_name("ctl")), "dev"]
     with (tmp_path / "output").open("w") as output:
         options = {"cwd": directory, "env": environment_for(cluster.state_dir), "stdout": output, "stderr": output}
+        if request.param == "pods":
+            subprocess.run([command[0], "compose", "convert", "-o", "pods.yaml"], check=True, **options)
+            command += ["-f", "pods.yaml"]
         # Under nohup, ctl would inherit an ignored SIGHUP.
         with subprocess.Popen(["env", "--default-signal=HUP", *command], stdin=subprocess.DEVNULL, **options) as dev:
             (tmp_path / "pid").write_text(str(dev.pid))

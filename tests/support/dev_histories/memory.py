@@ -18,7 +18,7 @@ from knarr.ctl.dev import prompts
 from knarr.ctl.dev.display.web_status import WebStatus
 from knarr.ctl.dev.first_run.interview import Interview
 from knarr.ctl.dev.plan.needs import describe
-from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.placement import PODS
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import Key, key_of
@@ -68,7 +68,7 @@ def command(method):
 
 
 class MemoryDriver:
-    formats = ("manifests", "manifests", "kustomize", "compose", "engine")
+    formats = ("manifests", "manifests", "kustomize", "engine")
     prefix = "team-"
 
     def __init__(self, root: Path) -> None:
@@ -207,7 +207,7 @@ class MemoryDriver:
 
     async def _deploy_on_pods(self, project: Project, objects: Objects, is_broken: bool) -> None:
         release = Release(NO_CLUSTER, project.namespace)
-        request = Request(self._running[project.number], project.path, Placement(PODS), release, project.namespace)
+        request = Request(self._running[project.number], project.path, PODS, release, project.namespace)
         plan = make_plan(request, set())
         await admit(objects, plan, request)
         print(*map(describe, await check_needs(objects, False, plan)))
@@ -216,4 +216,4 @@ class MemoryDriver:
         await applier.recover(plan.application.documents, documents)
         applier.kept = {key for key in documents if is_broken and key.kind not in ("Job", CLAIM)}
         ready = [document for key, document in documents.items() if key not in applier.kept]
-        await applier.apply(ready, plan.application.is_compose, True)
+        await applier.apply(ready, True)

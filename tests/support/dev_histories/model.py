@@ -137,7 +137,7 @@ class History:
         was_deployed = before.volume_of(project) and project.version in str(before.objects)
         self._edit(project)
         self._check_deployment(project, self.driver.wait_for_save(project))
-        if was_deployed and self.state.volume_of(project) and project.format in ("manifests", "kustomize", "compose"):
+        if was_deployed and self.state.volume_of(project) and project.format in ("manifests", "kustomize"):
             self.before_save = before
 
     def failed_build(self, project: Project) -> None:

@@ -29,11 +29,11 @@ class Project:
 
     @property
     def is_compose(self) -> bool:
-        return self.format in ("compose", "engine")
+        return self.format == "engine"
 
     @property
     def flags(self) -> list[str]:
-        flags = {"compose": "--run-on pods", "engine": "--run-on engine", "chart": "-f chart", "kustomize": "-k k8s"}
+        flags = {"chart": "-f chart", "kustomize": "-k k8s"}
         return flags.get(self.format, "").split()
 
     def files(self) -> dict[str, str]:

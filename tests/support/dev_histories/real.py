@@ -63,7 +63,7 @@ class Loop:
 class RealDriver(ExitStack):
     """The names of a history begin with ``prefix``. Its objects are deleted at the end of the block."""
 
-    formats = ("manifests", "kustomize", "chart", "compose", "engine")
+    formats = ("manifests", "kustomize", "chart", "engine")
 
     def __init__(self, host: Host, prefix: str) -> None:
         super().__init__()

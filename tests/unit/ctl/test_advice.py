@@ -164,6 +164,6 @@ def test_dev_and_compose_repeat_their_flags(command: str, tmp_path: Path, monkey
     (tmp_path / "compose.yaml").write_text("services: {web: {image: a}}")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    with pytest.raises(CtlError, match=re.escape(f"ctl --state-dir {tmp_path}/state dev --")):
+    with pytest.raises(CtlError, match=re.escape(f"ctl --state-dir {tmp_path}/state dev -")):
         run(["--state-dir", "state", *command.split()])
     assert suggest("ctl dev") == "ctl dev"

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from knarr.containers.dev_projects import PROJECT_LABEL
+from knarr.ctl.client.urls.model import scheme_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.engine.containers import Container
@@ -45,3 +46,8 @@ def test_the_directory_and_the_namespace_select_the_project(directory, namespace
 def test_no_project_is_guessed():
     with pytest.raises(CtlError, match="container/blog-default or container/shop-default"):
         select_container(CONTAINERS, "my_web", Path("/"), "default", None)
+
+
+def test_the_name_of_a_port_takes_precedence_over_its_number():
+    assert [scheme_of(6379), scheme_of(6379, "http"), scheme_of(1, "postgres")] == ["redis", "http", "postgresql"]
+    assert scheme_of(8080, "tcp-8080", 80) == scheme_of(9121, "redis-exporter") == "http"

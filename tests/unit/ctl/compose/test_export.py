@@ -1,19 +1,17 @@
-"""What ``ctl compose convert`` and ``ctl dev`` on pods do to keep a project's data and restrictions."""
+"""What ``ctl compose convert`` does to keep a project's data and restrictions."""
 
 import json
 import subprocess
-from types import SimpleNamespace
+from pathlib import Path
 
 import pytest
 
 from knarr.control.api.pods.annotations import FILL_VOLUMES, NETWORK
 from knarr.control.kubelet.decisions.env import expand
-from knarr.ctl.dev.targets.pods.compose import protections
-from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
-from knarr.ctl.docker.compose.pods.export import Export
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.compose.convert import validation_errors
-from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.convert import Conversion, validation_errors
+from knarr.ctl.projects.compose.export import Export
+from knarr.ctl.projects.compose.supported_keys import CONVERT, UP, parse_table
 
 IMAGE = {"config": {"Volumes": {"/declared": {}}}}
 
@@ -102,12 +100,10 @@ def test_a_protection_that_pods_lack_is_refused(project, settings, named):
           small: {{driver_opts: {{com.docker.network.driver.mtu: "1400"}}}}
     """)
     if not named:
-        assert export(loaded).objects and protections.check(loaded, []) == "[]"
+        assert export(loaded).objects
         return
     with pytest.raises(CtlError, match=f"cannot translate .*{named}\\."):
         export(loaded)
-    with pytest.raises(CtlError, match=f"cannot enforce .*{named}\\."):
-        protections.check(loaded, [{protections.TOLERATED: "[]"}])
 
 
 @pytest.mark.parametrize(
@@ -116,20 +112,9 @@ def test_a_protection_that_pods_lack_is_refused(project, settings, named):
 )
 def test_a_path_that_must_exist_is_not_created(project, source, creates, expected):
     mount = {"type": "bind", "source": source, "target": "/a", "bind": {"create_host_path": creates}}
-    conversion = LocalConversion(project(json.dumps({"services": {"a": {"image": "a", "volumes": [mount]}}})))
+    conversion = Conversion(project(json.dumps({"services": {"a": {"image": "a", "volumes": [mount]}}})))
     [volume] = conversion.objects["Deployment", "a"]["spec"]["template"]["spec"]["volumes"]
     assert volume["hostPath"].get("type") == expected
-
-
-def test_a_project_on_pods_keeps_starting_with_the_settings_that_it_had(project):
-    text = "services: {a: {image: a, volumes_from: [b]}, b: {image: a}, c: {image: a, runtime: runsc, profiles: [p]}}"
-    record = protections.check(project(text), [{}])  # as knarr 0.9 has deployed it
-    deployed = [{}, {protections.TOLERATED: record}]
-    assert protections.check(project(text.replace(", profiles: [p]", "")), deployed) == record
-    with pytest.raises(CtlError, match=r"data: service b: runtime\."):
-        protections.check(project(text.replace("b: {", "b: {runtime: runsc, ")), deployed)
-    with pytest.raises(CtlError, match="service a: volumes_from"):
-        protections.check(project(text), [])
 
 
 def test_a_service_without_a_way_out_is_confined_and_publishes_nothing(project):
@@ -140,27 +125,10 @@ def test_a_service_without_a_way_out_is_confined_and_publishes_nothing(project):
           both: {image: a, networks: [back, default], ports: ["83:80"]}
         networks: {back: {internal: true}}
     """)
-    for conversion in (export(loaded), LocalConversion(loaded)):
-        templates = [conversion.objects["Deployment", name]["spec"]["template"] for name in ("alone", "inside", "both")]
-        assert [item["metadata"].get("annotations", {}).get(NETWORK) for item in templates] == [
-            "none",
-            "internal",
-            None,
-        ]
-        assert not any("ports" in item["spec"]["containers"][0] for item in templates[:2])
-        assert [name for _, name in conversion.objects if name.endswith("-published")] == ["both-published"]
-
-
-def test_a_pod_that_holds_its_data_itself_is_not_replaced_to_confine_it(project):
-    text = "services: {a: {image: a, restart: always, network_mode: none}}"
-    loaded = project(text)
-    objects = LocalConversion(loaded).objects
-    volumes = ServiceVolumes(SimpleNamespace(find=lambda name: IMAGE), keeps_id=False)
-    volumes.observe("a", {})  # as knarr 0.2 has deployed it
-    volumes.add_to([*objects.values()], loaded, {})
-    unconfined = LocalConversion(project(text.replace(", network_mode: none", ""))).objects
-    assert objects["Deployment", "a"] == unconfined["Deployment", "a"]
-    assert objects["NetworkPolicy", "a"]["spec"]["policyTypes"] == ["Ingress", "Egress"]
+    conversion = export(loaded)
+    templates = [conversion.objects["Deployment", name]["spec"]["template"] for name in ("alone", "inside", "both")]
+    assert [item["metadata"].get("annotations", {}).get(NETWORK) for item in templates] == ["none", "internal", None]
+    assert [name for _, name in conversion.objects if name.endswith("-published")] == ["both-published"]
 
 
 @pytest.mark.parametrize(
@@ -185,3 +153,44 @@ def test_gpus_become_limits_of_a_pod_that_is_not_updated_beside_the_old_one(proj
     assert ("strategy" in spec) == bool(limits)
     assert note in "".join(conversion.notes)
     assert not any(map(validation_errors, conversion.objects.values()))
+
+
+def test_each_key_of_up_is_converted_or_named(project):
+    loaded = project(Path(__file__).with_name("every_key.yaml").read_text(), {"key": "a"}, {"A": "b"})
+    notes = (note.partition("omitted: ")[2] for note in Conversion(loaded).notes)
+    named = {key.partition("=")[0] for note in notes for key in note.split(", ")}
+    for key in parse_table(UP.implemented["services"]):
+        parents = {".".join(key.split(".")[:length]) for length in range(1, key.count(".") + 2)}
+        assert parents & (named | CONVERT.supported("services").keys()), key
+
+
+def test_a_hostname_resolves_unless_another_service_has_that_name(project):
+    services = {"a": {"hostname": "broker"}, "b": {"hostname": "c"}, "c": {"hostname": "c"}}
+    conversion = Conversion(project(json.dumps({"services": {k: {"image": "a", **v} for k, v in services.items()}})))
+    assert [conversion.objects["Service", name]["spec"]["selector"]["app"] for name in ("broker", "c")] == ["a", "c"]
+    assert conversion.notes == ["b: for other pods, its hostname c leads to another service"]
+
+
+@pytest.mark.parametrize(
+    ("services", "difference"),
+    [
+        ("main_db: {image: a}", "main-db instead of main_db"),
+        ("a: {image: a, volumes: ['./db:/db']}", "read-only"),
+        ("a: {image: a, environment: [DEBUG]}", "DEBUG"),
+        ("a: {image: a, volumes: ['/var/run/docker.sock:/s']}", "Docker socket"),
+        ("a: {image: a, extra_hosts: ['host.docker.internal:host-gateway']}", "host.docker.internal"),
+        ("a: {image: a, network_mode: host}", "network_mode"),
+        ("a: {image: a, platform: linux/s390x}", "platform"),
+        ("a: {image: a, networks: [x]}, b: {image: a, networks: [z]}", "across networks"),
+        ("a: {image: a, scale: 2, pre_start: [{command: a}]}", "in each replica"),
+    ],
+)
+def test_what_pods_would_change_gets_a_note(project, services, difference):
+    loaded = project(f"{{services: {{{services}}}, networks: {{x: , z: }}}}", {"db": ""})
+    assert [difference in text for text in Conversion(loaded).notes] == [True]
+
+
+def test_a_hook_shares_all_volumes_of_its_service(project):
+    conversion = export(project("{services: {a: {image: a, volumes: [data:/a], pre_start: [{}]}}, volumes: {data: }}"))
+    [hook] = conversion.objects["Deployment", "a"]["spec"]["template"]["spec"]["initContainers"]
+    assert [mount["mountPath"] for mount in hook["volumeMounts"]] == ["/a", "/declared"]

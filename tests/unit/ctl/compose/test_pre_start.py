@@ -1,12 +1,9 @@
-"""What ``pre_start`` hooks inherit, where they can run, and how keys that are newer than knarr are reported."""
+"""What ``pre_start`` hooks inherit and how keys that are newer than knarr are reported."""
 
 import pytest
 
-from knarr.ctl.dev.plan.placement import choose_placement
-from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
-from knarr.ctl.docker.compose.pods.manifests import one_off_objects
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.convert import Conversion
 from knarr.ctl.projects.watch.dependencies import awaited_build
 
 
@@ -30,37 +27,13 @@ def test_a_hook_waits_for_the_build_of_its_image(project):
     assert awaited_build(loaded, "web", ["tools"], ["tools"], []) == "tools"
 
 
-def test_an_init_container_shares_all_volumes_and_is_left_out_of_run(project):
-    workload = LocalConversion(project(web("volumes: [data:/a], pre_start: [{}]"))).objects["Deployment", "web"]
-    add_claim(workload, "/declared")
-    [hook] = workload["spec"]["template"]["spec"]["initContainers"]
-    assert [mount["mountPath"] for mount in hook["volumeMounts"]] == ["/a", "/declared"]
-    assert one_off_objects("once", workload, [])[0]["spec"]["initContainers"] == []
-
-
-@pytest.mark.parametrize(
-    ("fields", "differs"),
-    [
-        ("pre_start: [{command: a}]", False),
-        ("scale: 2, pre_start: [{per_replica: true}]", False),
-        ("scale: 2, pre_start: [{command: a}]", True),
-        ("pre_start: [{volumes: [data:/a]}]", True),
-        ("pre_start: [{user: postgres}]", True),
-        ("volumes: [data:/a], pre_start: [{image: b}]", True),
-    ],
-)
-def test_a_hook_that_pods_would_change_is_listed_as_a_difference(project, fields, differs):
-    assert bool(choose_placement(project(web(fields))).differences) == differs
-
-
 @pytest.mark.parametrize(
     "fields", ["use_api_socket: true", "umask: '022'", "networks: {default: {use_service_name_alias: false}}"]
 )
-def test_a_key_that_both_targets_drop_is_named_without_a_claim_of_equal_behavior(project, fields):
+def test_convert_names_a_key_that_it_drops(project, fields):
     loaded = project(web(fields))
-    [note] = LocalConversion(loaded).notes
+    [note] = Conversion(loaded).notes
     assert fields.partition(":")[0] in note
-    assert not choose_placement(loaded).differences
 
 
 @pytest.mark.parametrize("text", ["jobs: {a: {image: a}}", "include: [jobs.yaml]"])

@@ -1,7 +1,5 @@
 """What ``ctl compose down`` and ``rm`` remove from the engine."""
 
-from unittest.mock import MagicMock
-
 import pytest
 from support.engine_resources import FilledEngine
 
@@ -9,6 +7,7 @@ from knarr.ctl.docker.compose import group, stop_commands
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
 from knarr.ctl.projects.compose.labels import PROJECT
+from knarr.ctl.projects.markers import MOVED_CLAIM
 
 FILE = """
 name: shop
@@ -89,22 +88,16 @@ def test_rm_asks_first_if_there_is_something_to_remove(engine, monkeypatch, agre
     assert questions == ["This will remove db."]
 
 
-@pytest.fixture
-def pods(engine, monkeypatch):
-    """The project also runs on pods."""
-    pods = MagicMock(**{"refuse.side_effect": CtlError("runs on pods")})
-    monkeypatch.setattr(group.Session, "locate", lambda session, _: setattr(session, "pods", pods) or pods)
-    return pods
+@pytest.mark.parametrize("line", ["down -v", "rm -f -v"])
+def test_run_on_pods_deletes_nothing_and_does_not_advise_dropping_the_flag(engine, line):
+    before = engine.names()
+    with pytest.raises(CtlError, match=r"(?s)nothing was deleted.*ctl compose convert") as raised:
+        run(["compose", "--run-on", "pods", *line.split()])
+    assert engine.names() == before and "--run-on" not in str(raised.value)
 
 
-@pytest.mark.parametrize(("flags", "deletes_data"), [("", False), ("-v", True)])
-def test_down_on_pods_leaves_the_copy_on_the_engine_alone(engine, pods, flags, deletes_data):
-    assert removed_by(engine, f"down {flags}") == set()
-    assert pods.down.call_args.args[2] is deletes_data
-
-
-@pytest.mark.parametrize("line", ["rm -f -v", "down --rmi all"])
-def test_removing_containers_or_images_is_refused_on_pods(engine, pods, line):
-    with pytest.raises(CtlError, match="runs on pods"):
-        removed_by(engine, line)
-    pods.down.assert_not_called()
+@pytest.mark.parametrize(("line", "is_removed"), [("down", False), ("down -v", True), ("down -v web", False)])
+def test_a_moved_anonymous_volume_is_removed_with_the_volumes_of_its_service(engine, line, is_removed):
+    engine.add("volumes", "moved", {PROJECT: "shop", MOVED_CLAIM: "db-data-123456"})
+    engine.containers["db"]["Mounts"].append({"Name": "moved"})
+    assert ("moved" in removed_by(engine, line)) == is_removed

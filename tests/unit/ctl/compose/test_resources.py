@@ -55,6 +55,7 @@ def test_a_changed_volume_is_recreated_only_with_consent(project, monkeypatch, c
     monkeypatch.setattr(creation, "os", SimpleNamespace(isatty=lambda descriptor: descriptor in terminals))
     monkeypatch.setattr(creation, "confirm", lambda warning: reply)
     monkeypatch.setattr(creation, "ensure_images", lambda *_: None)
+    monkeypatch.setattr(creation, "move_from_pods", lambda *_: None)
     engine = engine_with(CREATORS.get(creator, OWN | {PROJECT: "blog"}))
     Creation(yes=yes).create(MagicMock(client=engine, is_quiet=False, build_flags=[]), project(FILE))
     assert ("has data" not in engine.volumes["shop_rows"]) == (agrees and creator in CREATORS)

@@ -1,7 +1,6 @@
 """What ``ctl dev`` deploys from a directory, which images it builds, and which objects it may change."""
 
 import json
-from copy import deepcopy
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -14,16 +13,15 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.dev.command import _exclusive
 from knarr.ctl.dev.plan.exposure import exposed_objects
 from knarr.ctl.dev.project.application import Selection, load_application
-from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import Version, prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
+from knarr.ctl.projects.compose.export import Export
 from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.rules import reload_rules
-from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.knarr.insight_pb2 import WhyResponse
 
@@ -183,31 +181,34 @@ async def test_removed_manifests_delete_only_own_objects_without_data():
         manifest("Namespace", "n"),
     ]
     objects = Applier(Objects(server := Server(foreign), "p"))
-    await objects.apply(documents, False, True)
-    await objects.apply([], False, True)
+    await objects.apply(documents, True)
+    await objects.apply([], True)
     assert server.objects.keys() == {"foreign", "c", "n"}
 
 
-@pytest.mark.parametrize(("labels", "message"), [({}, "did not create it"), ({PROJECT: "other"}, "another directory")])
-async def test_a_compose_project_does_not_overwrite_objects_of_others(application, labels, message):
-    documents = application({"compose.yaml": "services: {db: {image: a}}"}).documents
-    existing = deepcopy(documents[0])
-    existing["metadata"]["labels"] = labels
-    with pytest.raises(CtlError, match=message):
-        await Applier(Objects(Server(existing), "p")).apply(documents, True, True)
+@pytest.fixture
+def converted(application):
+    """``converted(text)`` loads the manifests that ``ctl compose convert`` makes of a Compose file."""
+
+    def convert(text):
+        project = application({"compose.yaml": text}).project
+        manifests = Export(project, lambda name: {}, uses_shell=True).text()
+        return application({"app.yaml": manifests, "Dockerfile": ""}, files=["app.yaml"])
+
+    return convert
 
 
-def test_an_init_container_gets_the_image_of_its_own_service(application):
+def test_an_init_container_gets_the_image_of_its_own_service(converted):
     mounts = "volumes: ['./src:/app', /app/modules]"
-    compose = f"services: {{db: {{image: db}}, api: {{image: a}}, web: {{image: a, {mounts}}}}}"
-    loaded = application({"compose.yaml": compose, "src/a": ""})
+    compose = f"services: {{db: {{image: db}}, web: {{image: a, build: ., {mounts}}}}}"
+    loaded = converted(compose)
     (web,) = (item for item in loaded.documents if (item["kind"], item["metadata"]["name"]) == ("Deployment", "web"))
     assert [*map(loaded.service_of, web["spec"]["template"]["spec"]["initContainers"])] == ["web"]
 
 
-def test_ports_on_loopback_get_urls_beside_the_published_ones(application):
+def test_ports_on_loopback_get_urls_beside_the_published_ones(converted):
     compose = "services: {web: {image: a, ports: ['80:80']}, admin: {image: a, ports: ['127.0.0.1:81:80']}}"
-    exposed = exposed_objects(application({"compose.yaml": compose}).documents)
+    exposed = exposed_objects(converted(compose).documents)
     assert [item["metadata"]["name"] for item in exposed] == ["web-published", "admin-local"]
 
 
@@ -218,14 +219,6 @@ def test_only_one_loop_runs_for_a_project(tmp_path):
             pass
     with _exclusive(tmp_path, "a"):
         pass
-
-
-@pytest.mark.parametrize(("owner", "is_deleted"), [("p", True), ("other", False)])
-async def test_a_job_replaces_the_deployment_of_an_earlier_run(application, owner, is_deleted):
-    documents = application({"compose.yaml": "services: {a: {image: a, restart: 'no'}}"}).documents
-    server = Server(deployment("a") | {"metadata": {"name": "a", "labels": {PROJECT: owner}}})
-    await Applier(Objects(server, "p")).apply([item for item in documents if item["kind"] == "Job"], True, True)
-    assert isinstance(server.objects["a"], Deployment) != is_deleted
 
 
 @pytest.fixture
@@ -262,7 +255,7 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
     assert [workload.key.name for workload in prepare(operator.documents, "p", operator.service_of, {})] == ["manager"]
     assert not [*exposed_objects(operator.documents)]
     objects = Applier(Objects(server := Guarded(), "p"))
-    await objects.apply(operator.documents, False, True)
+    await objects.apply(operator.documents, True)
     await objects.apply_postponed()
     assert [*server.objects] == ["jobs.dev.test", "hooks", "manager", "checks"]
     server.failure = None
@@ -271,7 +264,7 @@ async def test_an_operators_sample_waits_for_its_webhook(operator, monkeypatch):
 
 
 class Watched:
-    """A ``Reporter`` for the only service of a Compose project, whose container's status the test sets."""
+    """A ``Reporter`` for the only service of a converted project, whose container's status the test sets."""
 
     def __init__(self, loaded):
         self.client = AsyncMock(is_http=False)
@@ -282,7 +275,7 @@ class Watched:
             self.client,
             SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list),
         )
-        self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
+        self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [])
 
     def observe(self, **status):
         spec = {"containers": [{"name": "seed"}]}
@@ -295,16 +288,9 @@ class Watched:
 BACK_OFF = {"waiting": {"reason": "CrashLoopBackOff"}}
 
 
-def test_a_one_shot_service_is_reported_as_completed(application, capsys):
-    watched = Watched(application({"compose.yaml": "services: {seed: {image: a}}"}))
-    for _ in range(2):
-        watched.observe(state={"terminated": {"exitCode": 0}})
-    assert "".join(capsys.readouterr()) == "deployment/seed has completed\n"
-
-
-@pytest.mark.parametrize(("settings", "code"), [("", 1), ("restart: always", 0), ("ports: [80]", 0)])
-def test_other_exits_are_reported_as_problems(application, capsys, settings, code):
-    watched = Watched(application({"compose.yaml": f"services: {{seed: {{image: a, {settings}}}}}"}))
+@pytest.mark.parametrize("code", [0, 1])
+def test_an_exit_is_reported_as_a_problem(converted, capsys, code):
+    watched = Watched(converted("services: {seed: {image: a}}"))
     watched.observe(state=BACK_OFF, lastState={"terminated": {"exitCode": code}}, restartCount=1)
     assert "deployment/seed is not ready: It is crash-looping." in "".join(capsys.readouterr())
     watched.client.patch.assert_not_called()

@@ -7,7 +7,7 @@ import pytest
 from support.engine_resources import FilledEngine
 from support.memory_cluster import MemoryCluster
 
-from knarr.ctl.dev.plan.placement import ENGINE, PODS, Presence
+from knarr.ctl.dev.plan.placement import ENGINE, PODS
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
@@ -104,18 +104,6 @@ def test_only_replicas_that_compose_created_from_this_directory_are_updated(engi
 def test_a_renamed_project_keeps_the_name_of_its_volumes(engine, shop, project):
     engine.add("volumes", "store_rows", OWN | {labels.PROJECT: "store"})
     assert shop.name_for(project) == "store"
-
-
-def test_the_strongest_sign_of_the_project_determines_its_presence(engine, shop, project, composed):
-    assert shop.presence(project) is Presence.NOTHING
-    engine.add_container("web-1", composed)
-    assert shop.presence(project) is Presence.COMPOSE_STOPPED
-    engine.add("volumes", "shop_rows", OWN)
-    assert shop.presence(project) is Presence.DATA
-    engine.add_container("web-2", composed, "running")
-    assert shop.presence(project) is Presence.COMPOSE_RUNNING
-    engine.add_container("web-3", OWN)
-    assert shop.presence(project) is Presence.DEPLOYED
 
 
 @pytest.mark.parametrize(

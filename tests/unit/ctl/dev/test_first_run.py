@@ -499,11 +499,6 @@ def test_the_answers_of_an_earlier_release_are_used(run, shop):
     assert run(None).variables == {"DB_PASSWORD": "hunter2"}
 
 
-def test_a_service_with_a_port_may_finish_unless_it_is_restarted(shop):
-    write({"compose.yml": "services: {a: {image: a, ports: ['80:80']}, b: {image: b, restart: always}}"})
-    assert load_application(Selection(), shop, set()).possible_one_shots() == {"a"}
-
-
 @pytest.mark.parametrize(
     ("files", "dockerfile", "context", "ports"),
     [

@@ -14,7 +14,7 @@ from support.dev_plans import plan_of, pod, write
 from knarr.control.api.kinds import KNOWN
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
 from knarr.ctl.dev.first_run.interview import Interview
-from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.placement import PODS
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.custom_kinds import _in_usual_versions, any_custom_kind
@@ -48,7 +48,7 @@ def issuers_in_v1():
 
 def load(project, /, **flags):
     write(project)
-    request = Request(Selection(**flags), Path.cwd(), Placement(PODS), Release(NO_CLUSTER, "default"))
+    request = Request(Selection(**flags), Path.cwd(), PODS, Release(NO_CLUSTER, "default"))
     with redirect_stderr(io.StringIO()):
         return make_plan(request, set())
 

@@ -13,7 +13,7 @@ from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
 from knarr.ctl.dev.plan import steps
 from knarr.ctl.dev.plan.needs import describe, may_generate
 from knarr.ctl.dev.plan.pairing import describe_released
-from knarr.ctl.dev.plan.placement import PODS, Placement
+from knarr.ctl.dev.plan.placement import PODS
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
@@ -201,7 +201,7 @@ def test_an_empty_image_of_a_skaffold_project_is_named():
 async def supply_for(cluster, documents, values, project="shop", has_node_files=False):
     """Supply the needs of some documents, and return the messages for the rest."""
     write({"k8s/a.yaml": text_of(*documents)})
-    plan = make_plan(Request(Selection(), Path.cwd(), Placement(PODS), Release(NO_CLUSTER, "default")), set())
+    plan = make_plan(Request(Selection(), Path.cwd(), PODS, Release(NO_CLUSTER, "default")), set())
     objects = Objects(cluster, project)
     await supply(objects, plan, {f"{name} -n default": data for name, data in values.items()})
     return [describe(need) for need in await check_needs(objects, has_node_files, plan)]

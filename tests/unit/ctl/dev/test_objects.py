@@ -16,7 +16,6 @@ from knarr.ctl.dev.targets.pods.objects.claims import mark_of
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.origin import ORIGIN, Origin, project_id
 from knarr.ctl.projects.ownership import Mark
 
@@ -163,19 +162,17 @@ async def test_an_image_is_in_use_unless_its_pod_leaves_with_the_project(pod, is
 
 
 @pytest.mark.parametrize(
-    ("live", "is_compose", "is_refused"),
+    ("live", "is_refused"),
     [
-        (manifest("Service"), True, False),
-        (manifest("Service", owner="blog"), False, True),
-        (manifest("Service", owner=""), False, False),
-        (manifest("Service", owner=""), True, True),
-        (manifest("Service", owner="", labels={PART_OF: "shop"}), True, False),
-        (manifest("Pod", owner=""), False, True),  # an update would delete it
+        (manifest("Service"), False),
+        (manifest("Service", owner="blog"), True),
+        (manifest("Service", owner=""), False),
+        (manifest("Pod", owner=""), True),  # an update would delete it
     ],
 )
-def test_which_existing_objects_may_be_updated(live, is_compose, is_refused):
+def test_which_existing_objects_may_be_updated(live, is_refused):
     with refused_if(is_refused):
-        shop_with().check_owner(manifest(live["kind"], labels={PART_OF: "shop"}), from_json(live), is_compose)
+        shop_with().check_owner(manifest(live["kind"]), from_json(live))
 
 
 @pytest.mark.parametrize(

@@ -165,7 +165,7 @@ class World:
         document["metadata"]["namespace"] = namespace
         applier = Applier(objects)
         await applier.recover([document], {key_of(document)})
-        await applier.apply([document], False, True)
+        await applier.apply([document], True)
         key = PersistentVolumeClaim, namespace, "rows" if target == "claim" else "data-db-0"
         if key not in self.cluster.objects:  # as the controller does
             (template,) = self.cluster.objects[StatefulSet, namespace, "db"].spec.volumeClaimTemplates

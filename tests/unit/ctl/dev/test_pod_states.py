@@ -1,4 +1,4 @@
-"""When ``ctl dev`` reports a workload as ready, and when it stops waiting for an optional dependency."""
+"""When ``ctl dev`` reports a workload as ready."""
 
 import time
 from types import SimpleNamespace
@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from knarr.control.api.pods.annotations import KEEP_COMPLETED
 from knarr.control.client import errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.listeners import Observation
@@ -15,7 +14,6 @@ from knarr.ctl.dev.targets.pods.pod_states import is_ready
 from knarr.ctl.dev.targets.pods.readiness import judge
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import prepare
-from knarr.ctl.dev.targets.start_order import has_failed
 from knarr.ctl.dev.targets.status import exposed_ports
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -65,14 +63,6 @@ def test_a_job_of_several_pods_has_not_completed_with_its_first(field):
         reporter.poll()
         assert [status.state for status in reporter.statuses()] == [expected]
         job.status.conditions.add(type="Complete", status="True")
-
-
-@pytest.mark.parametrize(
-    ("age_s", "has_passed", "expected"), [(None, False, False), (5, False, False), (95, True, False), (95, False, True)]
-)
-def test_a_dependency_has_failed_once_its_health_checks_are_used_up(age_s, has_passed, expected):
-    state = {"running": {"startedAt": {"seconds": int(time.time()) - age_s}}} if age_s else {"waiting": {}}
-    assert has_failed([Pod(status={"containerStatuses": [{"state": state, "ready": has_passed}]})], {}) is expected
 
 
 def workload(kind, version="v1", **pod):
@@ -207,11 +197,6 @@ def test_a_crash_is_not_explained_by_a_newer_status_and_its_successor_must_prove
         assert capsys.readouterr().err.startswith("deployment/web is ready (nothing was checked") == (now == 7)
 
 
-def test_a_published_port_must_be_open_even_without_a_host_port():
-    assert judge(READY, Observation(ports=set()), 60, False, True, published={80}) == (False, "", {80})
-    assert judge(READY, Observation(ports={80}), 60, False, True, published={80}).is_ready
-
-
 @pytest.mark.parametrize(("code", "state"), [(1, "failed"), (255, "failed"), (143, "ready")])
 def test_a_first_crash_is_reported_even_if_the_container_was_never_seen_down(capsys, monkeypatch, code, state):
     now = 0
@@ -254,11 +239,3 @@ def test_a_workload_is_no_longer_ready_once_its_pods_are_gone(monkeypatch, looku
         [status] = reporter.statuses()
         assert status.state == expected
         assert (text in status.error) == (now == 9)
-
-
-def test_replicas_that_have_all_exited_are_completed_instead_of_ready():
-    status = {"containerStatuses": [{"state": {"terminated": {"exitCode": 0}}}]}
-    reporter = reporter_of([Pod(metadata={"annotations": {KEEP_COMPLETED: "true"}}, status=status)] * 2)
-    reporter.expect(workload("Deployment", "apps/v1"), [])
-    reporter.poll()
-    assert [status.state for status in reporter.statuses()] == ["completed"]

@@ -2,7 +2,7 @@
 
 import os
 import stat
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -11,9 +11,6 @@ import pytest
 from support.memory_client import MemoryClient
 from support.memory_cluster import MemoryCluster
 
-from knarr.control.api import errors
-from knarr.ctl.dev.project.documents import PROJECT, Key, key_of
-from knarr.ctl.dev.targets.pods.compose import deployment
 from knarr.ctl.dev.targets.pods.report import REVISION, Reporter
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.lib.errors import CtlError
@@ -21,29 +18,9 @@ from knarr.ctl.projects.watch import images
 from knarr.ctl.projects.watch.index import Change, Stamp
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import Rule
-from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
-
-
-@pytest.mark.parametrize(
-    ("labels", "status", "stays"),
-    [
-        ({PROJECT: "shop"}, {"failed": 1}, False),
-        ({PROJECT: "shop"}, {"failed": 1, "active": 1}, True),
-        ({PROJECT: "shop"}, {"succeeded": 1}, True),
-        ({PROJECT: "other"}, {"failed": 1}, True),
-        ({}, {"failed": 1}, True),
-    ],
-)
-async def test_only_a_failed_job_of_the_project_is_deleted(labels, status, stays, monkeypatch):
-    metadata = {"name": "migrate", "namespace": "a", "labels": labels}
-    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "status": status}
-    cluster = MemoryCluster(job)
-    monkeypatch.setattr(deployment, "read_settings", MagicMock())
-    await deployment.ComposeDeployment(MagicMock(), cluster, None, "shop")._check_job(key_of(job))
-    assert bool(cluster.names()) is stays
 
 
 def test_only_a_failed_pod_of_an_old_revision_of_the_stateful_set_is_deleted():
@@ -84,18 +61,6 @@ def test_only_unused_images_of_this_loop_and_of_exited_loops_are_removed(monkeyp
     with loop.protected(own), images.Images(context).protected(running):
         loop.remove_pinned({"sha256:0", tag(own, "by-name").removeprefix("docker.io/library/")})
     assert [(request.image, request.force) for request in removed] == [(tag(own), False), (tag(exited), False)]
-
-
-@pytest.mark.parametrize(("uid", "policies"), [("failed", ["Background"]), ("new", [])])
-async def test_a_failed_job_is_deleted_with_its_pods_unless_it_was_replaced(uid, policies, monkeypatch):
-    client = MemoryClient(Job(metadata={"name": "migrate", "uid": uid}))
-    client.get = AsyncMock(
-        return_value=Job(metadata={"uid": "failed", "labels": {PROJECT: "shop"}}, status={"failed": 1})
-    )
-    monkeypatch.setattr(deployment, "read_settings", MagicMock())
-    with suppress(errors.Conflict):
-        await deployment.ComposeDeployment(MagicMock(), client, None, "shop")._check_job(Key("Job", "", "migrate"))
-    assert [deletion["propagation"] for deletion in client.deleted.values()] == policies
 
 
 def test_the_successor_of_a_stuck_pod_is_not_deleted():

@@ -5,15 +5,12 @@ from types import SimpleNamespace
 import pytest
 
 from knarr.control.insight.docker_subject import Container
-from knarr.ctl.dev.plan.placement import Presence, choose_placement
+from knarr.ctl.dev.plan.placement import choose_place
 from knarr.ctl.dev.targets.engine.report import Reporter, _caveat, state_of
 from knarr.ctl.dev.targets.engine.service import EngineService, Phase
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.watch.dependencies import awaited_build
-
-FAITHFUL = "web: {image: a}"
-UNFAITHFUL = "web: {image: a, user: app}"
 
 
 @pytest.fixture
@@ -25,36 +22,13 @@ def project_with(tmp_path):
     return read
 
 
-@pytest.mark.parametrize(
-    ("services", "requested", "existing", "place", "warns"),
-    [
-        (FAITHFUL, "", {}, "engine", False),
-        (UNFAITHFUL, "", {}, "engine", False),
-        (UNFAITHFUL, "pods", {}, "pods", False),
-        (UNFAITHFUL, "", {"pods": Presence.DATA}, "pods", False),
-        (UNFAITHFUL, "", {"pods": Presence.DEPLOYED, "engine": Presence.COMPOSE_RUNNING}, "pods", False),
-        (FAITHFUL, "", {"engine": Presence.DATA}, "engine", False),
-        (FAITHFUL, "", {"pods": Presence.DATA, "engine": Presence.COMPOSE_STOPPED}, "pods", True),
-        (FAITHFUL, "engine", {"pods": Presence.DATA}, "engine", True),
-    ],
-)
-def test_a_project_runs_where_its_data_is_or_else_on_the_engine(
-    project_with, services, requested, existing, place, warns
-):
-    placement = choose_placement(project_with(services), requested, existing)
-    assert (placement.runs_on, bool(placement.warning)) == (place, warns)
-
-
-@pytest.mark.parametrize(
-    ("requested", "existing", "remedy"),
-    [
-        ("engine", {"pods": Presence.DEPLOYED}, "--down"),
-        ("", {"pods": Presence.DATA, "engine": Presence.DATA}, "--run-on"),
-    ],
-)
-def test_a_project_is_neither_deployed_twice_nor_given_arbitrary_data(project_with, requested, existing, remedy):
-    with pytest.raises(CtlError, match=remedy):
-        choose_placement(project_with(FAITHFUL), requested, existing)
+def test_only_a_compose_project_runs_on_the_engine():
+    assert choose_place(True) == choose_place(True, "engine") == "engine"
+    assert choose_place(False) == choose_place(False, "pods") == "pods"
+    with pytest.raises(CtlError, match="ctl compose convert"):
+        choose_place(True, "pods")
+    with pytest.raises(CtlError, match="needs a Compose project"):
+        choose_place(False, "engine")
 
 
 @pytest.mark.parametrize(

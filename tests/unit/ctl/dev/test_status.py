@@ -16,6 +16,7 @@ from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.lib.console.progress import Steps
 from knarr.ctl.lib.console.thread_output import LineWriter
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.convert import Conversion
 from knarr.ctl.projects.watch.builder import Build, Builder, _Job
 from knarr.ctl.projects.watch.loop import Delay
 
@@ -113,14 +114,16 @@ def application(tmp_path, monkeypatch):
     (tmp_path / "Dockerfile").write_text("FROM scratch\n")
     (tmp_path / "compose.yaml").write_text(json.dumps({"services": services}))
     monkeypatch.chdir(tmp_path)
-    return load_application(Selection(), tmp_path, set())
+    project = load_application(Selection(), tmp_path, set()).project
+    (tmp_path / "app.yaml").write_text(Conversion(project).text())
+    return load_application(Selection(files=["app.yaml"]), tmp_path, set())
 
 
-def test_a_service_is_selected_with_its_dependencies_and_nothing_else_is_built(application):
+def test_a_workload_is_selected_with_its_services_and_nothing_else_is_built(application):
     selected = select_services(application, ["my_api"])
     names = {item["metadata"]["name"] for item in selected.documents}
-    assert {"my-api", "db"} <= names and not any(name.startswith("web") for name in names)
-    assert {*selected.project.services} == {"my_api", "db"}
+    assert names == {"my-api", "my-api-published"}
+    assert {*selected.project.services} == {"my_api"}
 
 
 def test_an_unknown_service_is_an_error_that_lists_the_others(application):

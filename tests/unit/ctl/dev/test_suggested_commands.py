@@ -62,7 +62,7 @@ def test_each_suggested_command_leads_to_a_plan_for_the_same_namespace(tmp_path,
     flags, files = (CASES | CHART_CASES)[case]
     monkeypatch.chdir(tmp_path)
     write(files)
-    typed = f"ctl dev -n mine --run-on pods {flags}"  # only objects have a namespace
+    typed = f"ctl dev -n mine {flags}"
     failed = dry_run(typed, tmp_path)
     commands = re.findall(r"(?:^ +|[Rr]un: )((?:ctl|cd|cp|touch|mkdir) .*)", failed.stderr, re.MULTILINE)
     assert failed.returncode and commands, failed.stderr
@@ -71,4 +71,8 @@ def test_each_suggested_command_leads_to_a_plan_for_the_same_namespace(tmp_path,
             subprocess.run(["sh", "-c", command], check=True)
         result = dry_run(command if "ctl dev" in command else typed, tmp_path)
         assert result.returncode == 0, f"{command}\n{result.stderr}"
-        assert {item["namespace"] for item in json.loads(result.stdout)["deploy"]} == {"mine"}, command
+        plan = json.loads(result.stdout)
+        if plan["runsOn"] == "engine":  # only objects have a namespace
+            assert "ctl dev" not in command or "-n mine" in command
+        else:
+            assert {item["namespace"] for item in plan["deploy"]} == {"mine"}, command
