@@ -16,9 +16,8 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.redaction import redact
 from knarr.linux.directories import remove_tree
-from knarr.network import proxy_variables
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login
-from knarr.processes import subprocesses
+from knarr.processes import proxy_variables, subprocesses
 from knarr.trees.walk import list_tree
 
 _REPOSITORY = re.compile(

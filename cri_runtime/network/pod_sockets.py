@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import ExitStack, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 
 from knarr.linux.addresses import source_address
@@ -17,8 +17,10 @@ class PodSockets:
     """Opens sockets in the network namespace ``netns``, or on the host if that is None. The methods raise OSError."""
 
     def __init__(self, netns: Path | None) -> None:
-        self._entered = lambda: Addresses().entered(netns) if netns else nullcontext()
-        self._is_on_host = netns is None
+        self._netns = netns
+
+    def _entered(self) -> AbstractContextManager[None]:
+        return Addresses().entered(self._netns) if self._netns else nullcontext()
 
     def listen(self, port: int) -> socket.socket:
         """Listen on a port of the pod's 127.0.0.1."""
@@ -32,7 +34,7 @@ class PodSockets:
     def outward_address(self) -> str:
         """Return the pod's address on its default route, or "" if it has no network or only internal ones."""
         with self._entered():
-            return LOCALHOST if self._is_on_host else source_address(_OUTSIDE)
+            return source_address(_OUTSIDE) if self._netns else LOCALHOST
 
     async def connect(self, ip: str, port: int) -> socket.socket:
         """Connect to a server, under the same routes and NetworkPolicies as the pod."""

@@ -188,6 +188,7 @@ async def _create(
     )
     kept.add_to(document)
     is_on_host = sandbox.record.host_network and runtime.host_network is None
+    lifecycle.require_ready(sandbox.record)  # nothing would close the relay of a pod that has stopped
     await runtime.shared_proxy.add_to(document, runtime.sandbox_state(sandbox.record.id), is_on_host)
     if PRIVILEGES.is_confined:
         await in_thread(record_owners, lower)

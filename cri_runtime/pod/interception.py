@@ -7,6 +7,7 @@ from knarr.cri_runtime.pod.extensions import KUBELET_LABEL
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import Container, RuntimeState
 from knarr.protos.knarr.pods_pb2 import InterceptRequest, InterceptResponse
+lazy from knarr.cri_runtime.pod.shared_proxy.variables import DIRECTORY
 
 
 async def intercept(runtime: RuntimeState, containers: Containers, request: InterceptRequest) -> InterceptResponse:
@@ -61,10 +62,11 @@ def _describe(runtime: RuntimeState, container: Container, request: InterceptReq
     if spec is None:
         raise WrongState(f'cannot read the spec of container "{record.id[:13]}"')
     is_ready = record.status.is_idle and record.status.holder_pid == request.holder.pid
+    environment = [pair for pair in spec["process"]["env"] if DIRECTORY not in pair]  # the host has its own CAs
     return InterceptResponse.Replica(
         container_id=record.id,
         stand_in_pid=record.status.pid if is_ready else 0,
-        environment=[pair.encode(errors="surrogateescape") for pair in spec["process"]["env"]],
+        environment=[pair.encode(errors="surrogateescape") for pair in environment],
         mount_points=[mount["target"] for mount in spec["mounts"]],
         is_host_network=runtime.sandbox(record.sandbox_id).record.host_network,
     )

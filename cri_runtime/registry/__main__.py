@@ -7,7 +7,7 @@ from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.registry.app import PUSHES
 from knarr.cri_runtime.registry.garbage_collection import Policy
 from knarr.cri_runtime.registry.serve import Options, serve
-from knarr.network import proxy_variables
+from knarr.processes import proxy_variables
 from knarr.processes.process import add_flags, configure_logging, run
 from knarr.storage import full_disk
 

@@ -3,6 +3,8 @@
 import os
 lazy import _socket
 
+lazy from knarr.processes.proxy_variables import pass_on
+
 from knarr.ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
 from knarr.ctl.client.global_flags import GlobalFlags
 from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR, TEST_ENGINE_VARIABLE
@@ -19,7 +21,6 @@ lazy from knarr.ctl.lib.parsing.durations import parse_duration
 lazy from knarr.ctl.local.host.clients import store_access
 lazy from knarr.ctl.local.host.runtime import ensure_runtime
 lazy from knarr.ctl.local.state.cluster import LocalCluster
-lazy from knarr.network.proxy_variables import pass_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ lazy from urllib.error import HTTPError, URLError
 lazy from urllib.request import BaseHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 lazy from knarr.formats.redaction import redact
-lazy from knarr.network import proxy_variables
+lazy from knarr.processes import proxy_variables
 lazy from knarr.rpc.tls import default_context
 
 TYPE_CHECKING = False

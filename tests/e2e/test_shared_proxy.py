@@ -129,6 +129,11 @@ def test_a_container_trusts_the_ca_beside_its_own_and_commits_neither(box: Sandb
     assert box.ctl("container", "diff", "committed") == "A /result\n"
     assert "_proxy" not in box.ctl("container", "inspect", "committed").lower()
     box.ctl("container", "run", "--pull=never", "--name=clean", "box", *CURL, "-o", "/result", HELLO)
+    box.ctl("container", "cp", "clean:/result", f"{box.host.home}/result")  # it mounts the container's volumes
+    box.ctl("container", "start", "--attach", "clean")
+    box.ctl("container", "export", f"--output={box.host.home}/root.tar", "clean")
+    with tarfile.open(box.host.home / "root.tar") as exported:
+        assert not [name for name in exported.getnames() if "knarr" in name]
     box.ctl("container", "commit", "clean", "committed")
     box.assert_no_trace("committed")
 
@@ -239,6 +244,38 @@ def test_pods_get_the_proxy_as_far_as_their_policies_allow(box: Sandbox) -> None
     assert not any(PASSWORD in text for text in (*shown, *(file.read_text() for file in files)))
 
 
+@pytest.mark.long
+def test_unusual_containers_get_the_proxy(box: Sandbox) -> None:
+    for flags in (["--user=999", "--read-only"], ["--network=container:plain"], ["--init", "--cap-drop=ALL"]):
+        assert box.ctl("container", "run", "--rm", "--pull=never", *flags, "box", *CURL, HELLO) == "hello\n"
+
+
+@pytest.mark.long
+def test_the_setting_holds_for_test_runs_and_named_clusters(box: Sandbox) -> None:
+    archive = box.host.home / "box.tar"
+    box.ctl("image", "save", f"--output={archive}", "box")
+    clusters = f"KNARR_CLUSTERS_DIR={box.host.home}/clusters"
+    container = {"name": "main", "image": "box", "imagePullPolicy": "Never", "command": ["sleep", "600"]}
+    spec = {"containers": [container], "terminationGracePeriodSeconds": 0, "nodeName": "two-worker"}
+    pods = [
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec | {"hostNetwork": name == "host"}}
+        for name in ("own", "host")
+    ]
+    (box.host.home / "pods.yaml").write_text("\n---\n".join(map(json.dumps, pods)))
+    config = "{kind: Cluster, apiVersion: kind.x-k8s.io/v1alpha4, nodes: [{role: control-plane}, {role: worker}]}"
+    script = f"""
+    cd; echo '{config}' | ctl kind create cluster --name two --config - >&2
+    trap 'ctl kind delete cluster --name two' EXIT
+    ctl kind load image-archive --name two {archive} >&2
+    ctl --context kind-two create -f pods.yaml >&2
+    ctl --context kind-two wait pods --all --for=condition=Ready --timeout=120s >&2
+    for pod in own host; do ctl --context kind-two exec $pod -- {" ".join(CURL)} {HELLO}; done
+    """
+    assert box.run("env", clusters, "sh", "-ec", script).stdout == "hello\n" * 2
+    script = f"docker load --input={archive} >&2; docker run --rm --pull=never box {' '.join(CURL)} {HELLO}"
+    assert box.run("ctl", "test-cluster", "--docker-only", "--", "sh", "-ec", script).stdout == "hello\n"
+
+
 def publish_packages(www: Path) -> None:
     """Create a repository for each of git, pip, npm and apt."""
     script = "git init -q work; git -C work -c user.name=a -c user.email=a@a.test commit -q --allow-empty -m first; "
@@ -266,6 +303,7 @@ def test_the_usual_tools_work_in_a_build_step(box: Sandbox) -> None:
         "node",
         "wget",
         "apt-get",
+        "dpkg",
         os.path.realpath(sys.executable),
     ]
     programs += [f"/usr/lib/apt/methods/{name}" for name in ("http", "https", "store")]
@@ -273,12 +311,12 @@ def test_the_usual_tools_work_in_a_build_step(box: Sandbox) -> None:
     box.ctl("image", "from-host", "busybox", *programs, *paths, "--tag=tools")
     dockerfile = f"""FROM tools
 RUN git clone https://{HOST}/repo.git
-RUN {programs[5]} {pip}/pip install --target=/site --index-url=https://{HOST}/simple demo
+RUN {os.path.realpath(sys.executable)} {pip}/pip install --target=/site --index-url=https://{HOST}/simple demo
 RUN node {npm} view --registry=https://{HOST} demo version
 RUN /usr/bin/wget -O /dev/null {HELLO}
-RUN mkdir -p /etc/apt /var/lib/apt/lists/partial /var/cache/apt /var/lib/dpkg; touch /var/lib/dpkg/status; \
-    printf 'deb [trusted=yes] %s://{HOST}/ ./\\n' $0 >/dev/null; for scheme in https http; do \
-    echo "deb [trusted=yes] $scheme://{HOST}/ ./" >/etc/apt/sources.list; \
-    apt-get -o Apt::System="Debian APT solver interface" -o APT::Architecture=all --error-on=any update || exit; done
+RUN mkdir -p /etc/apt/apt.conf.d /var/lib/apt/lists/partial /var/cache/apt /var/lib/dpkg; touch /var/lib/dpkg/status
+RUN echo "deb [trusted=yes] https://{HOST}/ ./" >/etc/apt/sources.list; apt-get --error-on=any update
+RUN echo "deb [trusted=yes] http://{HOST}/ ./" >/etc/apt/sources.list; apt-get --error-on=any update
+RUN cat /var/lib/apt/lists/*Packages | grep demo
 """
     box.build("tools-used", dockerfile)

@@ -27,8 +27,8 @@ from knarr.cri_runtime.images.client.responses import quote_text
 from knarr.cri_runtime.images.client.trust import context_for
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.linux.constants import CLOCK_BOOTTIME
-from knarr.network import proxy_variables
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
+from knarr.processes import proxy_variables
 lazy from knarr.network.http_client import create_session
 
 if TYPE_CHECKING:

@@ -25,8 +25,9 @@ from knarr.concurrency.tasks import TaskSet, background
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.shared_proxy import names, variables
 from knarr.cri_runtime.shim.supervisor import NETNS
-from knarr.network import policy_holders, proxy_variables
+from knarr.network import policy_holders
 from knarr.network.http_proxy import UrlLogin, is_exempt, is_loopback, normalize_proxy, split_login
+from knarr.processes import proxy_variables
 from knarr.rpc.tls import default_context
 from knarr.streams.transport import READ_BYTES, log_stream_error, send, send_eof
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.pod.users import read_from_layers
 from knarr.cri_runtime.shim.spec import Spec
-from knarr.network import proxy_variables
+from knarr.processes import proxy_variables
 from knarr.storage.files import replace_file
 lazy from knarr.cri_runtime.pod.shared_proxy import variables
 lazy from knarr.cri_runtime.pod.shared_proxy.relay import Relay, RelaySettings, loopback_port
@@ -46,7 +46,7 @@ class SharedProxy:
         if not proxy_variables.refresh():
             return
         explicit = dict(pair.partition("=")[::2] for pair in document["process"]["env"])
-        added = await in_thread(_mount_ca, document, explicit)
+        added = {}
         host = proxy_variables.own_variables()
         names = variables.missing_proxies(host, explicit)
         # Scripts often copy the host's variable, as in --build-arg https_proxy. Its port then leads to the proxy too.
@@ -59,7 +59,8 @@ class SharedProxy:
             relay.listen(() if is_on_host else ports)
             replace_file(state / _RECORD, json.dumps(relay.settings), 0o600, durable=False)
             exempt = variables.no_proxy(host.get("no_proxy", ""), self._cluster)
-            added |= variables.for_proxy(names, relay.url, exempt, explicit)
+            added = variables.for_proxy(names, relay.url, exempt, explicit)
+        added |= await in_thread(_mount_ca, document, explicit)  # last, because the pod may stop meanwhile
         document["process"]["env"] += [f"{name}={value}" for name, value in added.items()]
 
     def _relay(self, state: Path, settings: RelaySettings) -> Relay:

@@ -5,7 +5,7 @@ This module is pure (it does no I/O).
 
 from collections.abc import Collection, Mapping, Sequence
 
-from knarr.network.proxy_variables import PROXIES
+from knarr.processes.proxy_variables import PROXIES
 
 DIRECTORY = ".knarr-proxy"
 """The name of the directory that is mounted in the container, with the files that ``CA_VARIABLES`` lists."""

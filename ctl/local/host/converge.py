@@ -30,9 +30,8 @@ from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
 from knarr.ctl.local.state.settings_file import write_settings
-from knarr.network import proxy_variables
 from knarr.network.loopback.cluster import Cluster
-from knarr.processes import subprocesses
+from knarr.processes import proxy_variables, subprocesses
 from knarr.storage.files import replace_file
 lazy from knarr.control.api.security import auditpolicy
 

@@ -20,7 +20,7 @@ from knarr.ctl.local.state.nodes import Node, gpu_shares_of, nodes, own_files
 from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux.host_access import is_localhost_exported
-from knarr.network import proxy_variables
+from knarr.processes import proxy_variables
 
 if TYPE_CHECKING:
     from knarr.rpc.tls import TLS

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from knarr.network.proxy_variables import CA_PATHS
+from knarr.processes.proxy_variables import CA_PATHS
 from knarr.rpc.x509.system_cas import BUNDLES, DIRECTORIES
 
 ANCHORS = (
@@ -43,7 +43,7 @@ def _public() -> frozenset[str]:
 
 def _certificates(files: Iterable[Path]) -> dict[str, Path]:
     """Return the base64 text of each certificate in the readable files, with its file."""
-    found = {}
+    found: dict[str, Path] = {}
     for file in filter(Path.is_file, files):
         with suppress(OSError):
             found |= {"".join(body.split()): file for body in _CERTIFICATE.findall(file.read_text("latin-1"))}
