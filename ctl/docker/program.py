@@ -5,17 +5,15 @@ import sys
 
 from knarr.ctl.docker.selection import REAL_CLIENT, DockerContext
 from knarr.ctl.docker.tree import docker
-from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, CtlError
 from knarr.ctl.lib.parsing.cli import echo
 from knarr.ctl.lib.parsing.parser import InvalidValue, UnknownCommand, UnknownOption, UsageError
 from knarr.ctl.lib.parsing.program import Program
 lazy from knarr.containers.docker_versions import DOCKER_VERSION
-lazy from knarr.ctl.client.engine.pull import with_default_tag
+lazy from knarr.ctl.client.engine.errors import DaemonError
 lazy from knarr.ctl.lib.parsing import docker_hints
 lazy from knarr.ctl.local.state import named_clusters
 lazy from knarr.ctl.local.state.nodes import nodes
 lazy from knarr.installation.release import VERSION
-lazy from knarr.rpc.blocking_client import failure_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,6 +32,7 @@ class _Docker(Program):
     root = docker
     accepts_password_flag = True
     shows_all_events = True
+    manages_images_through_engine = True
     prints_docker_summaries = True
 
     def run(self, words: Sequence[str], context_of: Callable[..., Any]) -> Any:
@@ -61,14 +60,10 @@ class _Docker(Program):
     def report(self, err: BaseException, words: Sequence[str]) -> int:
         if isinstance(err, UsageError) and isinstance(err.__cause__, UsageError):
             return _report_usage(err.__cause__, err.path)
-        failure = failure_of(err.__cause__) if isinstance(err, CtlError) and err.__cause__ else None
-        if failure is None or RUNTIME_ERROR_KEY not in failure.metadata:
-            return super().report(err, words)
-        text = failure.details
-        if failure.metadata[RUNTIME_ERROR_KEY] == "ImageNotFound":  # clients recognize it only by Docker's wording
-            text = f"No such image: {with_default_tag(text.split('"')[1])}"
-        echo(f"Error response from daemon: {text}", err=True)
-        return 1
+        if isinstance(err, DaemonError) and err.status:
+            echo(f"Error response from daemon: {err}", err=True)
+            return err.code or 1
+        return super().report(err, words)
 
 
 class _DockerCompose(_Docker):

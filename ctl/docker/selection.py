@@ -109,7 +109,7 @@ class DockerContext(Context):
         """Start the runtime even for a listing, because scripts expect a running engine. Raises CtlError."""
         if self.other_engine:
             host = self.listening_engine_socket()
-            raise CtlError(f"knarr's built-in client cannot do this on the engine at {host}: {REAL_CLIENT}")
+            raise CtlError(f"knarr's built-in client builds only on your own engine, and not on {host}: {REAL_CLIENT}")
         return super().ensure_runtime()
 
     def note_other_state_dir(self) -> bool:

@@ -3,6 +3,7 @@
 import json
 from typing import TYPE_CHECKING
 
+from knarr.ctl.client.context import Context
 from knarr.ctl.client.engine import container_rows
 from knarr.ctl.client.engine.api import Client
 from knarr.ctl.client.engine.errors import DaemonError
@@ -10,7 +11,8 @@ from knarr.ctl.client.images.docker_config import with_prune_filters
 from knarr.ctl.docker import volume
 from knarr.ctl.docker.command import engine_command
 from knarr.ctl.docker.container.lifecycle import PRUNE_FILTERS
-from knarr.ctl.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
+from knarr.ctl.docker.image.engine_commands import prune_images
+from knarr.ctl.docker.prompts import confirm, parse_filters, print_deleted
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.lib.printing.formatting import ago
@@ -104,9 +106,10 @@ def _image_cells(image: ImageSummary) -> list[str]:
     return [name, short_id, ago(image["Created"] * 10**9), *sizes, str(image["Containers"])]
 
 
-@engine_command("prune")
+@engine_command("prune", with_context=True)
 def prune(
     client: Client,
+    context: Context,
     every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
     with_volumes: bool = cli.option("--volumes", help="Also remove unused anonymous volumes."),
     filters: tuple[str, ...] = cli.option(
@@ -134,9 +137,5 @@ def prune(
         print_deleted("Deleted Volumes", response["VolumesDeleted"])
         freed += response["SpaceReclaimed"]
     if not filters:
-        freed += client.prune("build", all=True)["SpaceReclaimed"] + prune_cache()
-    response = client.prune("images", filters=parsed | {"dangling": ["false" if every else "true"]})
-    deleted = [
-        f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
-    ]
-    print_prune_summary("Deleted Images", deleted, freed + response["SpaceReclaimed"])
+        freed += client.prune("build", all=True)["SpaceReclaimed"] + (0 if context.other_engine else prune_cache())
+    prune_images(client, parsed, every, freed)

@@ -33,16 +33,17 @@ CONTAINER = {
 IMAGE = {
     **_in("image.archive", "load save"),
     **_in("image.build", "build"),
-    **_in("image.listing", "history inspect ls"),
+    **_in("image.listing", "history ls"),
+    **_in("image.engine_commands", "inspect prune pull push"),
     **_in("image.rootfs", "import"),
-    **_in("image.tags", "prune rm tag"),
-    **_in("image.transfer", "pull push"),
+    **_in("image.tags", "rm tag"),
 }
 LOGIN = _in("image.login", "login logout")
 SYSTEM = _in("system", "df prune") | _in("info", "info")
 VERSION = _in("info", "version")
 EVENTS = _in("events", "events")
 BUILDX = _in("image.build", "build") | _in("buildx", "create inspect ls prune rm stop use version")
+BUILDX["imagetools"] = Group("Work on images in a registry.", {"inspect": "knarr.ctl.docker.manifest:inspect_image"})
 
 network = Group(
     "Manage networks. Containers on a network resolve each other by name, and are isolated from other networks.",
@@ -82,6 +83,7 @@ docker = Group(
             "Manage the contexts that select an engine.", _in("context", "create inspect ls rm show use"), ALIASES
         ),
         "image": Group("Manage images.", IMAGE, {"rmi": "rm", **ALIASES}),
+        "manifest": Group("Manage manifest lists.", _in("manifest", "annotate create inspect push rm")),
         "network": network,
         "system": Group("Show information and events, and reclaim disk space.", SYSTEM | EVENTS),
         "volume": volume,
@@ -112,6 +114,13 @@ ctl_container = Group(
 )
 ctl_image = Group(
     "Build, tag, push, pull and inspect images on this node's runtime, with docker's commands.",
-    IMAGE | LOGIN | _in("image.build", "from-host") | _in("image.transfer", "referrers"),
+    {
+        **IMAGE,
+        **LOGIN,
+        **_in("image.build", "from-host"),
+        **_in("image.listing", "inspect"),
+        **_in("image.tags", "prune"),
+        **_in("image.transfer", "pull push referrers"),
+    },
     ALIASES,
 )

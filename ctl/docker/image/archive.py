@@ -9,7 +9,7 @@ from knarr.containers.image_names import familiar
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
+from knarr.ctl.docker.image.command import Images, image_command
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError

@@ -1,14 +1,16 @@
 """``ctl image build`` and ``ctl image from-host``: the commands that create images."""
 
 import os
+import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.docker.flags import parse_size
+from knarr.ctl.docker.image.command import Images, image_command
 from knarr.ctl.lib.console.progress import Steps
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -20,7 +22,7 @@ from knarr.ctl.projects.build.run import STYLES, build_image, print_result
 lazy from knarr.ctl.lib.console.spinner import spinner
 
 
-@image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
+@image_command("build", with_cluster=True, needs_runtime=True, short_help="Build an image from a Dockerfile.")
 @cli.option("--target", default="", metavar="STAGE", help="Build only up to this stage.")
 @cli.option(
     "--platform",
@@ -171,7 +173,11 @@ async def build(
         quiet=quiet,
         **options,
     )
-    return await build_image(images, cluster, request)
+    # BuildKit prints its progress on stderr, while Docker's classic builder prints it on stdout.
+    is_buildkit = cluster.program.prints_docker_summaries and os.environ.get("DOCKER_BUILDKIT") != "0"
+    has_result = quiet or any(output.path == "-" for output in request.outputs)
+    with redirect_stdout(sys.stderr if is_buildkit and not has_result else sys.stdout):
+        return await build_image(images, cluster, request)
 
 
 def _require_terminal() -> None:

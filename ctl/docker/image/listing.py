@@ -5,20 +5,15 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from knarr.containers.image_names import familiar
-from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.command import with_template
-from knarr.ctl.docker.image.command import filter_option, report_failure
-from knarr.ctl.lib.errors import Failure
+from knarr.ctl.docker.image.command import Images, filter_option, image_command
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import zero_values
 from knarr.ctl.lib.printing.docker_format import format_rows
 from knarr.ctl.lib.printing.docker_structs import format_documents
 from knarr.formats.units import human_duration, human_size
-from knarr.rpc.blocking_client import CallFailed
 lazy from knarr.cri_runtime.images.docker_format import document_of
 lazy from knarr.ctl.docker.image.filters import filter_images
 lazy from knarr.formats import go_json
@@ -126,25 +121,18 @@ def format_time(created_s: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %z %Z", time.localtime(created_s))
 
 
-@image_command("inspect", with_cluster=True, short_help="Display details of images, as JSON.")
-@with_template
+@image_command("inspect", short_help="Display details of images, as JSON.")
 async def inspect(
     images: Images,
-    cluster: Context,
-    form: str,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
+    form: str = cli.option(
+        "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
+    ),
 ) -> None:
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
-    documents = []
-    for name in names:
-        try:
-            documents.append(await _document(images, await images.Inspect(pb.InspectRequest(image=name))))
-        except CallFailed as err:
-            report_failure(cluster, err)
-    if documents or cluster.program.prints_docker_summaries:
-        cli.echo(format_documents(documents, form, "Image"), raw=True)
-    if len(documents) < len(names):
-        raise Failure(1)
+    responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
+    documents = [await _document(images, response) for response in responses]
+    cli.echo(format_documents(documents, form, "Image"), raw=True)
 
 
 async def _document(images: Images, response: pb.InspectResponse) -> dict[str, Any]:

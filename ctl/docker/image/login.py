@@ -6,8 +6,8 @@ lazy import click
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import Login, find_login, registry_scope
+from knarr.ctl.docker.image.command import Images, image_command
 from knarr.ctl.docker.image.credential_store import remove_login, store_login
 from knarr.ctl.lib.console.text_files import read_stdin
 from knarr.ctl.lib.errors import CtlError

@@ -8,9 +8,9 @@ from typing import IO
 from knarr.containers.image_replication import CHUNK_BYTES
 from knarr.cri_runtime.build.context import remote
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.docker.changes import changes_option
+from knarr.ctl.docker.image.command import Images, image_command
 from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli

@@ -3,15 +3,14 @@
 lazy import click
 
 from knarr.containers.image_names import familiar
-from knarr.ctl.client.context import Context
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import with_prune_filters
-from knarr.ctl.docker.image.command import filter_option, report_failure
-from knarr.ctl.lib.errors import Failure
+from knarr.ctl.docker.image.command import Images, filter_option, image_command
+from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.formats.units import human_size
 from knarr.rpc.blocking_client import CallFailed
+lazy from knarr.ctl.client.engine.errors import DaemonError
 lazy from knarr.ctl.client.images.run_cache import prune_cache
 lazy from knarr.ctl.docker.image.filters import filter_images
 
@@ -27,11 +26,10 @@ async def tag(
     return (target,)
 
 
-@image_command("rm", with_cluster=True, short_help="Remove images.")
+@image_command("rm", short_help="Remove images.")
 @cli.Implied("--no-prune", is_flag=True, help="Accepted for compatibility; parent images are never removed.")
 async def rm(
     images: Images,
-    cluster: Context,
     no_prune: bool,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     force: bool = cli.option("-f", "--force", help="Remove the image even if it has several tags or is in use."),
@@ -44,8 +42,14 @@ async def rm(
     for name in names:
         try:
             response = await images.Remove(pb.RemoveRequest(image=name, force=force))
+        except DaemonError as err:
+            cli.echo(f"Error response from daemon: {err}", err=True)
+            failed = failed or not (force and err.status == 404)
+            continue
         except CallFailed as err:
-            report_failure(cluster, err)
+            if err.code == "UNAVAILABLE":
+                raise
+            cli.echo(_format_removal_error(err), err=True)
             failed = failed or not (force and err.code == "NOT_FOUND")
             continue
         for text in response.untagged:
@@ -84,3 +88,9 @@ async def prune(
     if not filters:
         freed += prune_cache()
     cli.echo(f"Total reclaimed space: {human_size(freed)}")
+
+
+def _format_removal_error(err: CallFailed) -> str:
+    has_containers = err.metadata.get(RUNTIME_ERROR_KEY) == "ImageHasContainers"
+    hint = "; 'ctl cri ps -a' lists the containers" if has_containers else ""
+    return f"error: {err.details}{hint}"

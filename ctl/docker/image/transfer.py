@@ -6,9 +6,9 @@ lazy import click
 
 from knarr.containers.image_names import familiar, split_name
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import find_login
 from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.docker.image.command import Images, image_command
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli

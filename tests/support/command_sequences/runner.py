@@ -51,11 +51,11 @@ class Runner:
     def close(self) -> None:
         self._api.close()
 
-    def run(self, commands: list[str]) -> list[Facts]:
+    def run(self, commands: list[str], variables: dict[str, str] | None = None) -> list[Facts]:
         """Return the facts after each command. The last item has the events of the whole sequence instead."""
         self._reset()
         start = f"{time.time():.6f}"
-        environment = {**os.environ, "DOCKER_HOST": self._host, "START": start}
+        environment = {**os.environ, "DOCKER_HOST": self._host, "START": start, **(variables or {})}
         steps = []
         for number, command in enumerate(commands):
             result = subprocess.run(
