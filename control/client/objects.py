@@ -99,9 +99,9 @@ class Objects(Calls):
         )
         return unpack(type(obj), (await self._call(self._stub.Create, request)).object)
 
-    async def update[T: MessageLike](self, obj: T, dry_run: bool = False) -> T:
+    async def update[T: MessageLike](self, obj: T, dry_run: bool = False, subresource: str = "") -> T:
         """Replace an object. Raises Conflict when its resourceVersion is no longer the current one."""
-        return await self._update(obj, "", dry_run)
+        return await self._update(obj, subresource, dry_run)
 
     async def update_status[T: MessageLike](self, obj: T, dry_run: bool = False) -> T:
         """Replace only the status of an object. Raises Conflict like ``update``."""

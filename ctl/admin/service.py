@@ -18,6 +18,7 @@ from knarr.containers.stop_plan import TIMEOUT_S
 from knarr.ctl.admin.certificate_renewal import renew_certificates
 from knarr.ctl.admin.down import bring_down
 from knarr.ctl.admin.up import bring_up
+from knarr.ctl.client.revival import needs_revival
 from knarr.ctl.lib.errors import report
 from knarr.ctl.local.host import docker_socket, http_api, supervisor_client
 from knarr.ctl.local.host.processes import identify
@@ -49,11 +50,24 @@ def start(layout: Layout) -> None:
         os.environ.setdefault(name, value)
     with exclusive(layout):
         if IS_USER_UNIT or (_is_supervisor_alive() and not supervisor_client.history(layout)):
-            for warning in loss_warnings(layout):
-                print(warning)
-            settings = resolve_settings(layout, **choice.choose(layout, {}))
-            bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
-            unfinished.settle(layout.state_dir, unfinished.UP)
+            _start_as_before(layout)
+
+
+def revive(layout: Layout) -> None:
+    """Start a cluster that was killed, unless another command has started or stopped it in the meantime."""
+    with exclusive(layout):
+        if needs_revival(str(layout.state_dir)):
+            print(f"The cluster in {layout.state_dir} was killed: starting it again.", file=sys.stderr, flush=True)
+            with unfinished.recorded(layout.state_dir, unfinished.UP):
+                _start_as_before(layout)
+
+
+def _start_as_before(layout: Layout) -> None:
+    for warning in loss_warnings(layout):
+        print(warning, file=sys.stderr)
+    settings = resolve_settings(layout, **choice.choose(layout, {}))
+    bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
+    unfinished.settle(layout.state_dir, unfinished.UP)
 
 
 def stop(layout: Layout) -> None:
@@ -96,10 +110,10 @@ def main() -> None:
     try:
         if action == "docker":
             return asyncio.run(docker_socket.serve_socket(Layout(Path(state_dir))))
-        need = {"start": Need.PODS, "runtime": Need.CONTAINERS}.get(action, Need.NOTHING)
+        need = {"start": Need.PODS, "revive": Need.PODS, "runtime": Need.CONTAINERS}.get(action, Need.NOTHING)
         with inside(layout := Layout(Path(state_dir)), ACTION, need=need):
             actions = {"start": start, "stop": stop, "shutdown": shutdown, "follow": follow, "renew": renew}
-            {**actions, "runtime": ensure_runtime}[action](layout)
+            {**actions, "revive": revive, "runtime": ensure_runtime}[action](layout)
     except BaseException as err:  # top level: every failure becomes one line and an exit code
         sys.exit(report(err))
 

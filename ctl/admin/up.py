@@ -27,6 +27,7 @@ from knarr.ctl.client.images.replication import sync_images
 from knarr.ctl.lib.console.details import details_hidden, shows_details
 from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.defaults import STARTED
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.external_etcd import flags as etcd
@@ -335,6 +336,7 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
                     report(f"warning: {problem}")
             supervisor_client.supervise(cluster, desired)
             supervisor_client.expect(cluster, is_due=not _announce_address(cluster, report))
+        (layout.state_dir / STARTED).touch()
     except (LocalClusterError, OSError, ExceptionGroup) as failure:
         causes = expected_errors(failure, LocalClusterError, OSError)
         if isinstance(causes[0], OSError):

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 lazy import shlex
+lazy from copy import deepcopy
 lazy from functools import partial
 
 from knarr.ctl.lib.defaults import may_have_moved
@@ -15,9 +16,17 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.storage.user_files import is_pipe
 lazy from knarr.control.client.config import HttpApiRequired, Target, target_in
 lazy from knarr.control.client.http.login import Login
-lazy from knarr.control.client.kubeconfig import entries
-lazy from knarr.ctl.client.config_source import UnusableContext, local_addresses, source_of, warn_about_source
+lazy from knarr.control.client.kubeconfig import EXTENSION, entries, mark_of
+lazy from knarr.ctl.client.config_source import (
+    UnusableContext,
+    local_addresses,
+    marked_state_dir,
+    source_of,
+    warn_about_source,
+)
+lazy from knarr.ctl.client.fast_config import is_served_at
 lazy from knarr.ctl.client.kubeconfig import change_merged
+lazy from knarr.ctl.client.revival import revive
 lazy from knarr.ctl.local.state.location import stopped_after_move
 
 if TYPE_CHECKING:
@@ -76,7 +85,8 @@ def target_of(context: GlobalFlags) -> Target:
         target = configured_target(context)
     except (FileNotFoundError, UnusableContext) as err:
         if context.server and context.config is None and not context.context_name:
-            target = Target(context.server, None)
+            login = Login(context.server) if context.program.follows_kubeconfig else None
+            target = Target(context.server, None, login=login)
         elif isinstance(err, CtlError):
             raise
         else:
@@ -125,6 +135,8 @@ def _resolve_target(context: GlobalFlags) -> Target:
     source = source_of(context)
     warn_about_source(context)
     try:
+        if context.program.follows_kubeconfig:
+            source = _prepare_for_kubectl(context, source)
         target = target_in(source.files[0], source.config, source.name)
     except HttpApiRequired as err:
         local = local_addresses(context)
@@ -140,6 +152,18 @@ def _resolve_target(context: GlobalFlags) -> Target:
     if target.login is not None and target.login.provider is not None and not any(map(is_pipe, source.files)):
         target.login.provider.save = partial(_save_tokens, source)
     return target
+
+
+def _prepare_for_kubectl(context: GlobalFlags, source: Source) -> Source:
+    """Revive the selected cluster if it was killed, and keep its gRPC address only if that leads to the same server."""
+    directory = "" if context.server else marked_state_dir(source)
+    if directory:
+        revive(directory)
+    if not mark_of(source.cluster) or (directory and is_served_at(directory, source.cluster.get("server"))):
+        return source
+    copy = source._replace(config=deepcopy(source.config))
+    copy.cluster["extensions"] = [item for item in copy.cluster["extensions"] if item.get("name") != EXTENSION]
+    return copy
 
 
 def _save_tokens(source: Source, tokens: Mapping[str, str]) -> None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 lazy import shlex
 
 from knarr.control.client.config import read_config, target_in
-from knarr.control.client.kubeconfig import entries, mark_of, merge, pem_file
+from knarr.control.client.kubeconfig import SECTIONS, entries, mark_of, merge, pem_file
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT, KUBECONFIG_VARIABLE
 from knarr.ctl.lib.defaults import INTERCEPT_KUBECONFIG
 from knarr.ctl.lib.errors import CtlError
@@ -93,6 +93,8 @@ def warn_about_source(context: GlobalFlags) -> None:
 def _select(context: GlobalFlags) -> Source:
     if context.config is not None:
         return _source(context.config, context.context_name or "")
+    if context.program.follows_kubeconfig:
+        return _select_like_kubectl(context)
     if not context.heeds_kubeconfig_variable():
         return _select_local(context)
     files = kubeconfig_env_files()
@@ -123,6 +125,22 @@ def _select(context: GlobalFlags) -> Source:
     if is_own_file:
         return _with_warning(local, "ctl has its own config of this cluster", "use --kubeconfig, or 'ctl config'")
     return _with_warning(local, "$KNARR_STATE_DIR takes precedence", "unset one of them, or use --kubeconfig")
+
+
+def _select_like_kubectl(context: GlobalFlags) -> Source:
+    """Select a context from $KUBECONFIG or else ~/.kube/config, whichever cluster it names. Raises CtlError."""
+    files = kubeconfig_env_files() or [_home()]
+    source = _merged_source(files, context.context_name or "")
+    if source.has_context:
+        return source
+    source.config.update({section: None for section in SECTIONS if not source.config[section]})  # for 'config view'
+    names = ":".join(map(str, files))
+    if source.name:
+        raise UnusableContext(f'context "{source.name}" does not exist in {names}', source)
+    remedy = "start a cluster with 'kind create cluster' or 'ctl up'"
+    if entries(source.config, "contexts"):
+        remedy = f"select one with 'kubectl config use-context NAME', or {remedy}"
+    raise UnusableContext(f"no current context is set in {names}: {remedy}", source)
 
 
 def _select_from_variable(context: GlobalFlags, has_pipe: bool) -> Source:
@@ -236,6 +254,19 @@ def _is_local_cluster(context: GlobalFlags, source: Source) -> bool:
         return False
     ca = pem_file(Path(), source.cluster, "certificate-authority")  # another distribution may have the port by now
     return ca is None or read_file(ca).split() == read_file(context.layout.admin_tls().ca).split()
+
+
+def marked_state_dir(source: Source) -> str:
+    """Return the state directory of the selected cluster, or "" if that cluster is not on this host.
+
+    The CA is compared, because the file may come from another host that has the same directory.
+    """
+    directory = str(mark_of(source.cluster).get("state-dir", ""))
+    with suppress(OSError, ValueError):
+        ca = pem_file(source.files[0], source.cluster, "certificate-authority")
+        if directory and ca and read_file(ca) == read_file(f"{directory}/pki/ca.crt"):
+            return directory
+    return ""
 
 
 def other_state_dir(context: GlobalFlags) -> str:

@@ -10,7 +10,7 @@ lazy from knarr.ctl.lib.parsing.parser import read
 
 @cli.command("help")
 def help_(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
-    """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
+    """Show the help of a command or a subcommand."""
     read(context.program.root, [*words, "--help"], Context, context.program.name)
 
 

@@ -98,6 +98,10 @@ def _quoted(names: Sequence[str]) -> str:
     return f"[{' '.join(map(json.dumps, names))}]"
 
 
+def _all_clusters() -> list[LocalCluster]:
+    return [cluster for cluster in named_clusters.find_all() if not named_clusters.is_minikube(cluster)]
+
+
 def _existing(name: str | None, missing: str) -> LocalCluster:
     cluster_name = _name(name)
     cluster = named_clusters.find(cluster_name)
@@ -161,11 +165,11 @@ def delete_clusters(
     context: Context,
     kubeconfig: str | None,
     names: Sequence[str] = cli.argument(nargs=-1, metavar="[NAME...]"),
-    is_all: bool = cli.option("-A", "--all", help="Delete all named clusters, but not that of 'ctl up'."),
+    is_all: bool = cli.option("-A", "--all", help="Delete all clusters, but not those of 'ctl up' or minikube."),
 ) -> None:
     """Delete several clusters."""
     if is_all:
-        names = [cluster.settings.cluster_name for cluster in named_clusters.find_all()]
+        names = [cluster.settings.cluster_name for cluster in _all_clusters()]
     elif not names:
         raise CtlError("no cluster names provided")
     deleted = []
@@ -194,7 +198,7 @@ def _delete(name: str, kubeconfig: str | None) -> None:
 @_command("clusters")
 def get_clusters(context: Context) -> None:
     """List the names of the clusters."""
-    clusters = named_clusters.find_all()
+    clusters = _all_clusters()
     if not clusters:
         _info("No kind clusters found.")
     for cluster in clusters:
@@ -212,7 +216,7 @@ def get_nodes(
 ) -> None:
     """List the names of a cluster's nodes."""
     if all_clusters:
-        clusters = named_clusters.find_all()
+        clusters = _all_clusters()
     else:
         named = named_clusters.find(_name(name))
         clusters = [named] if named else []
@@ -244,7 +248,7 @@ def export_kubeconfig(context: Context, name: str | None, kubeconfig: str | None
     """Add the cluster to kubectl's config, as the current context."""
     cluster = _existing(name, NO_CONTROL_PLANE)
     context_name = contexts.name_of(_name(name))
-    contexts.check_replaceable(_name(name), kubeconfig, lambda text: _info(f"WARNING: {text}"))
+    contexts.check_replaceable(context_name, kubeconfig, lambda text: _info(f"WARNING: {text}"))
     export(cluster, context_name, contexts.server_of(cluster, internal), kubeconfig)
     _info(f'Set kubectl context to "{context_name}"')
 
@@ -306,7 +310,7 @@ def load_image_archive(
 
 
 def _full_version() -> str:
-    return f"kind v{KIND_VERSION} knarr{release()} linux/{architecture()}"
+    return f"kind v{KIND_VERSION}+knarr knarr{release()} linux/{architecture()}"
 
 
 @_command("version")
@@ -345,10 +349,7 @@ def _group(name: str, text: str, *commands: cli.Command) -> cli.Group:
 
 
 kind = cli.Group(
-    """Create and delete named clusters, with kind's commands, flags and configuration file.
-
-    Start with 'ctl kind create cluster'. After eval "$(ctl env --kind)", scripts that call kind run these commands.
-    """,
+    """Create and delete named clusters, with kind's commands, flags and configuration file.""",
     {
         "create": _group("create", "Create a cluster.", create_cluster),
         "delete": _group("delete", "Delete clusters.", delete_cluster, delete_clusters),

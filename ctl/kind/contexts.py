@@ -27,13 +27,12 @@ def server_of(cluster: LocalCluster, is_internal: bool) -> str:
     return f"https://{settings.at(settings.ip_for_pods if is_internal else '127.0.0.1', 'rest')}"
 
 
-def check_replaceable(cluster_name: str, path: str | None, warn: Callable[[str], None]) -> None:
-    """Check whether the cluster's kubeconfig context would overwrite a context that knarr did not create.
+def check_replaceable(name: str, path: str | None, warn: Callable[[str], None]) -> None:
+    """Check whether the kubeconfig context ``name`` would overwrite a context that knarr did not create.
 
     Raise CtlError if the other cluster may be running, and warn if it is stopped.
     """
     file = Path(cluster_kubeconfig.caller_file(path).path)
-    name = name_of(cluster_name)
     try:
         config = read_config(file) if file.is_file() else {}
     except ValueError as err:
@@ -43,7 +42,7 @@ def check_replaceable(cluster_name: str, path: str | None, warn: Callable[[str],
     if _may_be_running(server):
         raise CtlError(
             f'the context "{name}" in {file} belongs to another cluster, at {server}: delete that cluster or its '
-            "context, or choose another --name"
+            "context, or choose another name"
         )
     warn(f'replacing the context "{name}" in {file}, whose cluster at {server} is not running')
 

@@ -3,8 +3,8 @@
 import asyncio
 import os
 import shlex
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -46,6 +46,7 @@ from knarr.linux.host_access import LOWEST_PORT
 from knarr.linux.privileges import NO_CONTAINERS
 from knarr.storage.files import replace_file
 
+ALREADY_EXISTS = 'node(s) already exist for a cluster with the name "{}"'
 PREFERRED_OFFSET = 12_000
 """The preferred amount to add to a new cluster's port numbers, chosen to avoid commonly used ports."""
 
@@ -68,14 +69,8 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
     Without root, this process enters the cluster's namespaces, and stays there.
     """
     name = config.name
-    layout = named_clusters.layout_of(name)
-    already_exists = CtlError(f'node(s) already exist for a cluster with the name "{name}"')
-    reservation = claim_cluster(layout)
-    with reservation or nullcontext():
-        if reservation is None or layout.settings.exists():
-            raise already_exists
-        check_unused(layout, named_clusters.VARIABLE)
-        contexts.check_replaceable(name, kubeconfig, output.warn)
+    with reserved(name) as layout:
+        contexts.check_replaceable(contexts.name_of(name), kubeconfig, output.warn)
         update_scripts()  # the docker on the PATH may be one of them
         docker_socket = docker_cli.daemon_socket()
         plan = translate(config, layout, _inspect_host(layout, docker_socket))
@@ -84,33 +79,48 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
         for warning in plan.warnings:
             if warning not in plan.breaking:
                 output.warn(warning)
-        flags = [*plan.flags, *choose_control_plane(plan, output.info, output.warn), "--rest", "--no-kubeconfig"]
+        plan.flags += choose_control_plane(plan, output.info, output.warn)
         if plan.breaking:
             output.info(differences.warning(plan.breaking, is_rootless=bool(rootless_user())))
-        settings = _place(name, layout, plan, docker_socket)
-        with (
-            docker_cli.creating_network(output.warn),
-            inside(layout, "ctl kind create cluster", need=Need.PODS),
-            exclusive(layout),
-        ):
-            if layout.settings.exists():  # 'ctl up' does not reserve the name
-                raise already_exists
-            _describe_network(LocalCluster(layout, settings), output)
-            try:
-                _prepare(layout, settings, plan)
-                _start(layout, flags, output)
-                cluster = LocalCluster.load(layout)
-                output.info(
-                    f" • Pods use {cluster.settings.cluster_cidr}, and Services {cluster.settings.service_cidr}"
-                )
-                asyncio.run(system_objects.install(cluster, output.warn))
-                is_internal = any(flag.startswith("--node-ip=") for flag in flags)
-                server = contexts.server_of(cluster, is_internal)
-                cluster_kubeconfig.export(cluster, contexts.name_of(name), server, kubeconfig)
-            except BaseException:
-                if not retains:
-                    run_command(down, layout, ["--purge"], output.detail)
-                raise
+        planned = LocalCluster(layout, place(name, layout, plan, docker_socket))
+        with docker_cli.creating_network(output.warn):
+            start_new(planned, plan, contexts.name_of(name), kubeconfig, retains, output)
+
+
+@contextmanager
+def reserved(name: str) -> Iterator[Layout]:
+    """Keep other commands from creating or deleting the cluster ``name``. Raises CtlError if it exists."""
+    layout = named_clusters.layout_of(name)
+    reservation = claim_cluster(layout)
+    with reservation or nullcontext():
+        if reservation is None or layout.settings.exists():
+            raise CtlError(ALREADY_EXISTS.format(name))
+        check_unused(layout, named_clusters.VARIABLE)
+        yield layout
+
+
+def start_new(
+    planned: LocalCluster, plan: Plan, context_name: str, kubeconfig: str | None, retains: bool, output: Output
+) -> None:
+    """Start a cluster whose name is ``reserved``, and add its context. If that fails, it is deleted unless retained."""
+    layout = planned.layout
+    with inside(layout, "ctl kind create cluster", need=Need.PODS), exclusive(layout):
+        if layout.settings.exists():  # 'ctl up' does not reserve the name
+            raise CtlError(ALREADY_EXISTS.format(planned.settings.cluster_name))
+        if "--node-networks" in plan.flags:
+            _describe_network(planned, output)
+        try:
+            _prepare(layout, planned.settings, plan)
+            _start(layout, [*plan.flags, "--rest", "--no-kubeconfig"], output)
+            cluster = LocalCluster.load(layout)
+            output.info(f" • Pods use {cluster.settings.cluster_cidr}, and Services {cluster.settings.service_cidr}")
+            asyncio.run(system_objects.install(cluster, output.warn))
+            is_internal = any(flag.startswith("--node-ip=") for flag in plan.flags)
+            cluster_kubeconfig.export(cluster, context_name, contexts.server_of(cluster, is_internal), kubeconfig)
+        except BaseException:
+            if not retains:
+                run_command(down, layout, ["--purge"], output.detail)
+            raise
 
 
 def _create_mount_sources(plan: Plan) -> None:
@@ -160,7 +170,7 @@ def _read_yaml(path: Path) -> dict[str, Any]:
     return documents[0]
 
 
-def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Settings:
+def place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Settings:
     """Return a new cluster's initial settings, with ports and IP ranges that no running or stopped cluster uses."""
     others = [cluster.settings for cluster in named_clusters.find_all()]
     used_offsets = {0, *reservations.offsets(), *(other.port_offset for other in others)}

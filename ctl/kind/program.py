@@ -7,6 +7,7 @@ from knarr.ctl.lib.parsing.program import Program
 class _Kind(Program):
     name = "kind"
     root = kind
+    original = "https://kind.sigs.k8s.io/docs/user/quick-start/#installation"
 
 
 KIND = _Kind()

@@ -41,6 +41,7 @@ SECTIONS = {
         "attach": ("knarr.ctl.kubectl.containers.attach:attach", "Attach to a running container"),
         "cp": ("knarr.ctl.kubectl.containers.cp:cp", "Copy files to and from containers"),
         "port-forward": ("knarr.ctl.kubectl.containers.port_forward:port_forward", "Forward local ports to a pod"),
+        "proxy": ("knarr.ctl.kubectl.access.proxy:proxy", "Serve the API on a local port, with your credentials"),
         "debug": ("knarr.ctl.kubectl.containers.debug:debug", "Add a debugging container to a pod, or debug a node"),
         "top": ("knarr.ctl.kubectl.read.top:top", "Display CPU and memory usage"),
     },
@@ -53,7 +54,7 @@ SECTIONS = {
             "knarr.ctl.kubectl.access.config:config",
             "Change the cluster, user and namespace that commands use",
         ),
-        "auth": ("knarr.ctl.kubectl.access.auth:auth", "Show your identity and permissions"),
+        "auth": ("knarr.ctl.kubectl.access.auth:auth", "Show your permissions, or reconcile roles"),
         "certificate": (
             "knarr.ctl.kubectl.access.certificate:certificate",
             "Approve or deny certificate signing requests",
@@ -61,7 +62,7 @@ SECTIONS = {
         "cluster-info": ("knarr.ctl.kubectl.cluster_info:cluster_info", "Show the addresses of the cluster"),
         "api-resources": ("knarr.ctl.kubectl.read.api_resources:api_resources", "List the API resources of the server"),
         "api-versions": ("knarr.ctl.kubectl.read.api_resources:api_versions", "List the API versions of the server"),
-        "plugin": ("knarr.ctl.kubectl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
+        "plugin": ("knarr.ctl.kubectl.plugins:plugin", "List the kubectl plugins on your PATH"),
     },
 }
 """The commands, grouped by their heading in the help, each with its import path and a summary."""

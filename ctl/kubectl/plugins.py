@@ -30,8 +30,10 @@ def find_plugin(words: Sequence[str]) -> list[str]:
     return []
 
 
-def exec_plugin(command: Sequence[str]) -> None:
-    """Replace this process with a kubectl plugin. ``$KUBECONFIG`` defaults to the local cluster's kubeconfig."""
+def exec_plugin(command: Sequence[str], selects_local_cluster: bool = True) -> None:
+    """Replace this process with a kubectl plugin. ``$KUBECONFIG`` may default to the local cluster's kubeconfig."""
+    if not selects_local_cluster:
+        os.execv(command[0], [*command])
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
     if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):

@@ -15,6 +15,8 @@ UNFINISHED = ".scratch-unfinished"
 
 It starts with ``.scratch-`` because every knarr release removes such entries when it purges a cluster.
 """
+STARTED = ".scratch-started"
+"""The file in the state directory that exists from a successful start of the cluster until its next orderly stop."""
 TEST_ENGINE_VARIABLE = "_KNARR_TEST_ENGINE"
 """The environment variable with the state directory of a test run's Docker engine, which starts on demand."""
 LOOPBACK_VARIABLES = {

@@ -30,6 +30,7 @@ from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking import ingress
 from knarr.control.api.pods import devices, priorities
 from knarr.control.api.pods.resources import amounts
+from knarr.control.api.security.rules import allows, comparison_cost, covers
 from knarr.control.api.storage import claims
 from knarr.control.apiserver.admission import opt_in, plugins, resize, warnings
 from knarr.control.apiserver.admission.certificates import (
@@ -370,25 +371,25 @@ def _no_escalation(request: Request, feed: Feed) -> None:
         return
     held = list(rbac.rules_for(user, request.namespace, feed))
     if request.kind in (rbac.ROLES, rbac.CLUSTER_ROLES):
-        if any(rbac.allows(rule, "escalate", request.kind.group, request.kind.plural, request.name) for rule in held):
+        if any(allows(rule, "escalate", request.kind.group, request.kind.plural, request.name) for rule in held):
             return
         granted_rules = [*new.rules]
         aggregates = request.kind is rbac.CLUSTER_ROLES and any(
             r.HasField("aggregationRule") for r in (new, old or new)
         )
-        if aggregates and not all(rbac.covers(held, rule) for rule in ROLES["cluster-admin"]):
+        if aggregates and not all(covers(held, rule) for rule in ROLES["cluster-admin"]):
             reason = "must have cluster-admin privileges to use the aggregationRule"
             raise forbidden(request.kind, request.name, reason)
     else:
         kind, role = rbac.role_of(new.roleRef, request.namespace, feed)
-        if any(rbac.allows(rule, "bind", kind.group, kind.plural, new.roleRef.name) for rule in held):
+        if any(allows(rule, "bind", kind.group, kind.plural, new.roleRef.name) for rule in held):
             return
         if role is None:
             raise not_found(kind, new.roleRef.name)
         granted_rules = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
-    if sum(rbac.comparison_cost(held, rule) for rule in granted_rules) > rbac.COMPARISON_IN_LOOP:
+    if sum(comparison_cost(held, rule) for rule in granted_rules) > rbac.COMPARISON_IN_LOOP:
         leave_loop()  # the comparison is never stopped once it has begun
-    if not all(rbac.covers(held, rule) for rule in granted_rules):
+    if not all(covers(held, rule) for rule in granted_rules):
         reason = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
         raise forbidden(request.kind, request.name, reason)
 

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from urllib.parse import unquote
 
 from knarr.control.api.errors import BadRequest, Details, Forbidden
+from knarr.control.api.security.rules import allows, allows_path
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.node_authorizer import is_node_allowed, is_proxy_allowed
 from knarr.control.apiserver.identity import (
@@ -52,7 +53,7 @@ def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
     if MASTERS in user.groups or is_allowed_for_component(user, request, feed):
         return True
     attributes = (request.verb, request.group, request.resource, request.name)
-    return any(rbac.allows(rule, *attributes) for rule in rbac.rules_for(user, request.namespace, feed))
+    return any(allows(rule, *attributes) for rule in rbac.rules_for(user, request.namespace, feed))
 
 
 def is_allowed_for_component(user: User, request: Attributes, feed: Feed) -> bool:
@@ -70,7 +71,7 @@ def authorize_path(user: User, verb: str, path: str, feed: Feed) -> None:
 
 def is_path_allowed(user: User, verb: str, path: str, feed: Feed) -> bool:
     """Whether a role allows access to a non-resource URL."""
-    return MASTERS in user.groups or any(rbac.allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
+    return MASTERS in user.groups or any(allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
 
 
 def resolve_impersonation(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:

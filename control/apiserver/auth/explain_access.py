@@ -4,6 +4,7 @@ import re
 import shlex
 from collections.abc import Iterator
 
+from knarr.control.api.security.rules import allows
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.authorization import is_allowed, is_allowed_for_component
 from knarr.control.apiserver.auth.default_roles import GROUPS
@@ -76,7 +77,7 @@ def _allow_reasons(user: User, request: Attributes, feed: Feed) -> Iterator[pb.R
         yield because(f"{user.name} is a cluster component, and needs this access for the objects that it serves.")
     attributes = (request.verb, request.group, request.resource, request.name)
     for binding, namespace in _bindings(user, request, feed):
-        if any(rbac.allows(rule, *attributes) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
+        if any(allows(rule, *attributes) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
             kind = "RoleBinding" if namespace else "ClusterRoleBinding"
             role = f"{binding.roleRef.kind} {binding.roleRef.name}"
             yield because(f"{role} allows it, and {kind} {binding.metadata.name} grants that role to the user.")
@@ -98,7 +99,7 @@ def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str
                 continue
             ref = rbac_v1_pb2.RoleRef(kind=kind.kind, name=entry.obj.metadata.name)
             rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))
-            if any(rbac.allows(rule, *attributes) for rule in rules):
+            if any(allows(rule, *attributes) for rule in rules):
                 has_wildcard = any("*" in rule.verbs for rule in rules)
                 breadth = sum(len(rule.verbs) * len(rule.resources) for rule in rules)
                 candidates.append((has_wildcard, breadth, flag, entry.obj.metadata.name))

@@ -16,8 +16,8 @@ from knarr.control.api.kinds import by_name
 from knarr.control.api.networking import ingress
 from knarr.control.api.pods import references
 from knarr.control.api.security.component_roles import EVENTS, READ, rule
+from knarr.control.api.security.rules import allows
 from knarr.control.api.storage import claims
-from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.default_roles import REVIEWS
 from knarr.control.apiserver.requests.request import Attributes
 from knarr.control.apiserver.store.feed import Feed
@@ -52,7 +52,7 @@ def is_node_allowed(node: str, request: Attributes, feed: Feed) -> bool:
     check = CHECKS.get((request.group, request.resource))
     if check is not None and check(node, request, feed):
         return True
-    if any(rbac.allows(node_rule, request.verb, request.group, request.resource) for node_rule in EVERY_NODE):
+    if any(allows(node_rule, request.verb, request.group, request.resource) for node_rule in EVERY_NODE):
         return True
     return is_proxy_allowed(request, feed)
 

@@ -81,6 +81,7 @@ class AsyncTransport:
                 data=call.body or None,
                 headers=[*call.headers, *headers.items()],
                 timeout=limit,
+                allow_redirects=call.follows_redirects,
             )
         except (aiohttp.ClientError, OSError) as err:
             is_unsent = isinstance(err, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)

@@ -32,6 +32,7 @@ class Call:
     content_type: str = JSON
     accept: str = JSON
     metadata: Sequence[tuple[str, str]] = ()
+    follows_redirects: bool = True
 
     @property
     def target(self) -> str:

@@ -99,4 +99,7 @@ async def _list(client: Client, namespace: str, no_headers: bool) -> None:
     cli.echo(render(() if no_headers else rbac.COLUMNS, rows), nl=False)
 
 
-auth = cli.Group("Inspect your identity and permissions.", {"can-i": can_i, "whoami": whoami})
+auth = cli.Group(
+    "Inspect your identity and permissions, or reconcile roles and their bindings.",
+    {"can-i": can_i, "whoami": whoami, "reconcile": "knarr.ctl.kubectl.access.reconcile:reconcile"},
+)

@@ -58,7 +58,7 @@ def change_config(context: Context, change: Callable[[dict[str, Any]], None]) ->
 
 def _require_current(config: dict[str, Any]) -> str:
     if not (name := config.get("current-context")):
-        raise CtlError("no current context is set: select one with 'ctl config use-context NAME'")
+        raise CtlError("no current context is set: select one with the subcommand 'use-context NAME'")
     return str(name)
 
 

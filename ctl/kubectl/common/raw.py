@@ -28,7 +28,7 @@ def print_raw(context: Context, path: str, method: str = "GET", body: bytes = b"
     if not path.startswith("/"):
         raise CtlError(f'--raw must be a valid URL path: "{path}" does not begin with /')
     call = Call(method, path, body=body, accept="*/*", metadata=context.target().act_as.headers())
-    run_blocking(_print(BlockingTransport(_login(context)), call))
+    run_blocking(_print(BlockingTransport(http_login(context)), call))
 
 
 async def _print(transport: BlockingTransport, call: Call) -> None:
@@ -42,7 +42,7 @@ async def _print(transport: BlockingTransport, call: Call) -> None:
         body.cancel()
 
 
-def _login(context: Context) -> Login:
+def http_login(context: Context) -> Login:
     """The address of the HTTP API, with the credentials that other commands use. Raises CtlError."""
     target = context.target()
     if target.login is not None:
@@ -52,6 +52,6 @@ def _login(context: Context) -> Login:
         raise CtlError("Kubernetes' HTTP API is not served: 'ctl down' and 'ctl up --rest' start it")
     if login is None or target.server not in (configured_target(context).server, login.server.removeprefix("https://")):
         raise CtlError(
-            f"{target.server} is for gRPC: --raw needs the config of Kubernetes' HTTP API, the file kubeconfig"
+            f"{target.server} is for gRPC: this needs the config of Kubernetes' HTTP API, the file kubeconfig"
         )
     return login

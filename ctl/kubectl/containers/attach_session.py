@@ -51,7 +51,7 @@ async def wait_until_started(client: Client, pod: core.Pod, container: str) -> N
         async with asyncio.timeout(RUNNING_DEADLINE_S):
             await until(client, by_message(pod), name, namespace, has_started)
     except TimeoutError:
-        raise CtlError(f"timed out waiting for container {container} to run: see 'ctl describe pod {name}'") from None
+        raise CtlError(f"timed out waiting for container {container} to run: describe the pod {name}") from None
 
 
 def _states(pod: core.Pod | None, container: str) -> list[core.ContainerState]:

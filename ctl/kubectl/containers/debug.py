@@ -51,6 +51,7 @@ async def debug(
     attach: bool | None = cli.option(
         "--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i)."
     ),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the container's output."),
 ) -> None:
     """Add a debugging container to a running pod: 'ctl debug POD -it --image=busybox'. With --copy-to, add it to a copy
     of the pod. To debug a node: 'ctl debug node/NODE -it --image=busybox'."""
@@ -73,14 +74,19 @@ async def debug(
     if tty:
         debugger.tty = True
     if kind.native == "Node":
-        pod = await _on_node(client, name, debugger, context.current_namespace(), profile)
+        await client.get(core.Node, name)
+        debugger.name = debugger.name or "debugger"
+        pod = await client.create(node_debug_pod(name, debugger, profile), namespace=context.current_namespace())
+        if not quiet:
+            cli.echo(f"Creating debugging pod {pod.metadata.name} with container {debugger.name} on node {name}.")
     else:
         pod = await client.get(core.Pod, name, namespace=context.current_namespace())
-        if target:
+        if target and not quiet:
             cli.echo(f'Targeting container "{target}".')
         if not debugger.name and image:
             debugger.name = f"debugger-{''.join(random.choices(LETTERS, k=5))}"
-            cli.echo(f"Defaulting debug container name to {debugger.name}.")
+            if not quiet:
+                cli.echo(f"Defaulting debug container name to {debugger.name}.")
         if copy_to:
             debugger.name = debugger.name or container_of(pod, "")
             pod = await client.create(copy_of(pod, copy_to, debugger, share_processes, profile))
@@ -91,14 +97,6 @@ async def debug(
             )
     if stdin if attach is None else attach:
         await wait_until_started(client, pod, debugger.name)
-        if tty:
+        if tty and not quiet:
             cli.echo("If you don't see a command prompt, try pressing enter.", err=True)
         await attach_or_print_log(client, pod, debugger.name, stdin, tty, stays=True)
-
-
-async def _on_node(client: Client, node: str, debugger: core.Container, namespace: str, profile: str) -> core.Pod:
-    await client.get(core.Node, node)
-    debugger.name = debugger.name or "debugger"
-    pod = await client.create(node_debug_pod(node, debugger, profile), namespace=namespace)
-    cli.echo(f"Creating debugging pod {pod.metadata.name} with container {debugger.name} on node {node}.")
-    return pod

@@ -39,7 +39,7 @@ def from_files(
     """Create objects: 'ctl create -f FILE', or a kind, its name and flags: 'ctl create deployment web --image=web'."""
     files = resolve_files(files, kustomization)
     if not files:
-        raise CtlError("must specify one of -f and -k, or a kind: see 'ctl create -h'")
+        raise CtlError(f"must specify one of -f and -k, or a kind: see '{context.program.name} create -h'")
     if raw:
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
         warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})

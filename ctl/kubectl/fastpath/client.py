@@ -24,6 +24,7 @@ DETAILS = "grpc-status-details-bin"
 """The gRPC trailer that distinguishes API server errors from connection errors."""
 GLOBAL_FLAGS = (
     "config",
+    "context_name",
     "state_dir",
     "namespace",
     "command_path",

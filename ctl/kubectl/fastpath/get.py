@@ -45,7 +45,9 @@ TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 @cli.option("--ignore-not-found", is_flag=True, help="Exit with 0 if the object does not exist.")
 @cli.option("--at", "moment", default="", metavar="TIME", help="Show a past state: '10m ago', '14:05' or a version.")
 @cli.option("--raw", default="", metavar="PATH", help="Request this path from Kubernetes' HTTP API.")
-@cli.option("--subresource", type=cli.choice("status", "scale", "resize"), help="Show this subresource.")
+@cli.option(
+    "--subresource", type=cli.choice("status", "scale", "resize", "ephemeralcontainers"), help="Show this subresource."
+)
 @cli.option(
     "--output-watch-events", "with_events", is_flag=True, help="With --watch: also show the type of each event."
 )

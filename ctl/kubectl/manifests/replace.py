@@ -42,7 +42,9 @@ async def replace(
     saves: bool,
     force: bool = cli.option("--force", help="Delete and recreate the object, for fields that are immutable."),
     subresource: str | None = cli.option(
-        "--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource."
+        "--subresource",
+        type=cli.choice("status", "scale", "ephemeralcontainers"),
+        help="Replace only this subresource.",
     ),
     raw: str = cli.option(
         "--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API."
@@ -82,7 +84,7 @@ async def replace(
         if subresource == "scale":
             await client.update_scale(type(obj), _scale_of(obj), is_dry)
             return obj, "replaced"
-        return await (client.update_status if subresource else client.update)(obj, is_dry), "replaced"
+        return await client.update(obj, is_dry, subresource or ""), "replaced"
 
     manifests = read_manifests(files, recursive, validate)
     if force and any(isinstance(manifest.obj, core.PersistentVolumeClaim) for manifest in manifests):

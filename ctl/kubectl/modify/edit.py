@@ -36,7 +36,9 @@ async def edit(
     context: Context,
     client: Client,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME..."),
-    subresource: str | None = cli.option("--subresource", type=cli.choice("status"), help="Edit this subresource."),
+    subresource: str | None = cli.option(
+        "--subresource", type=cli.choice("status", "ephemeralcontainers"), help="Edit this subresource."
+    ),
     **which: Unpack[Selection],
 ) -> None:
     """Edit objects in $KUBE_EDITOR, $EDITOR or vi, one at a time."""

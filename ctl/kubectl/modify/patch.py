@@ -36,7 +36,9 @@ async def patch(
         help="Patch type. Defaults to strategic, or to merge for custom resources.",
     ),
     subresource: str | None = cli.option(
-        "--subresource", type=cli.choice("status", "scale", "resize"), help="Subresource to patch, such as status."
+        "--subresource",
+        type=cli.choice("status", "scale", "resize", "ephemeralcontainers"),
+        help="Subresource to patch, such as status.",
     ),
     **which: Unpack[Selection],
 ) -> None:

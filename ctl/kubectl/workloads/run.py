@@ -53,7 +53,8 @@ def run(
     arguments: Sequence[str] = cli.argument(nargs=-1, metavar="[-- ARGUMENT...]"),
     image: str = cli.option("--image", required=True, metavar="IMAGE", help="Image to run."),
     port: int | None = cli.option("--port", metavar="N", help="Port that the container exposes."),
-    replicas: int = cli.option("--replicas", default=1, show_default=True, metavar="N", help="Number of replicas."),
+    replicas: int | None = cli.option("--replicas", metavar="N", help="Number of replicas; default 1."),
+    generator: str | None = cli.option("--generator", type=cli.choice("run/v1", "run-pod/v1"), hidden=True),
     restart: str = cli.option(
         "--restart", type=cli.choice("Always", "OnFailure", "Never"), default="Always", show_default=True
     ),
@@ -82,9 +83,11 @@ def run(
     quiet: bool = cli.option("-q", "--quiet", help="Print only the container's output."),
 ) -> None:
     """Run IMAGE as a ReplicationController with --replicas pods, or as a single pod with --restart=Never, OnFailure or
-    -i. Arguments after -- are passed to the container."""
+    -i. Under the name kubectl, a single pod is the default. Arguments after -- are passed to the container."""
     attaches = interactive if attach is None else attach
-    single = restart != "Always" or interactive or tty or attaches
+    is_replicated = generator == "run/v1" if generator else context.program.runs_replicas or replicas is not None
+    single = not is_replicated or restart != "Always" or interactive or tty or attaches
+    replicas = 1 if replicas is None else replicas
     check_name(name, "pod" if single else "replicationcontroller")
     variables = dict(parse_pair(text, "--env") for text in env)
     main_container = container(name, image, port, variables, arguments, as_command, pull_policy or "", interactive, tty)

@@ -249,7 +249,7 @@ def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str
     """Parse the option in ``word``, and return it with its value, which may be taken from ``remaining``."""
     name = word.partition("=")[0] if word.startswith("--") else word[:2]
     if name not in names:
-        raise UnknownOption(name, _suggestion(name, [*names]))
+        raise UnknownOption(name, _suggestion(name, [known for known in names if known.startswith("-")]))
     option, value = names[name]
     is_alone = name == word
     is_set = word.startswith("=", len(name))

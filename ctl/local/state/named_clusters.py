@@ -42,6 +42,11 @@ def is_cluster_of(name: str, cluster: LocalCluster) -> bool:
     return bool(name) and is_in_place and cluster.settings.cluster_name == name
 
 
+def is_minikube(cluster: LocalCluster) -> bool:
+    """Return whether ``minikube`` has created this named cluster. kind adds a role to the name of the first node."""
+    return cluster.settings.node_name == cluster.settings.cluster_name
+
+
 def find(name: str) -> LocalCluster | None:
     """The cluster with this name, if there is one. Raises LocalClusterError if its settings are damaged."""
     layout = layout_of(name)

@@ -5,5 +5,5 @@ NETWORK = "kind"
 API_PORT = 6443
 """The port on which the API server is reachable at the control plane node's address."""
 REAL_KIND_COMMAND = 'ctl up && eval "$(ctl env --docker)"'
-REAL_KIND = f"To run the real kind on knarr's engine, use this line in a new shell: {REAL_KIND_COMMAND}"
+REAL_KIND = f"Install the real kind, and run it on knarr's engine after this line in a new shell: {REAL_KIND_COMMAND}"
 """The advice that is appended to warnings about incompatibilities with real kind."""

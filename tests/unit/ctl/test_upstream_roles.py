@@ -6,6 +6,7 @@ from support.watch_caches import NODE, feed_of, make
 from knarr.control.api import errors
 from knarr.control.api.defaults import set_defaults
 from knarr.control.api.kinds import by_message
+from knarr.control.api.security.rules import allows
 from knarr.control.apiserver.admission import policies
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.identity import User
@@ -78,7 +79,7 @@ def test_nodes_and_addons_cannot_reach_what_others_own(feed, user, group, resour
     rules = [*rbac.rules_for(user, "kube-system", feed)]
     verbs = ("get", "create", "update", "patch", "delete", "bind", "escalate", "approve", "sign")
     assert [
-        verb for verb in verbs if any(rbac.allows(rule, verb, group, resource, name) for rule in rules)
+        verb for verb in verbs if any(allows(rule, verb, group, resource, name) for rule in rules)
     ] == expected.split()
 
 

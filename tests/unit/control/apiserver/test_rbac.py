@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from knarr.control.api.security.rules import allows, covers
 from knarr.control.apiserver.auth.default_roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
-from knarr.control.apiserver.auth.rbac import allows, covers
 from knarr.control.client import Client
 from knarr.protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 

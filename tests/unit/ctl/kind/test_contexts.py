@@ -17,11 +17,11 @@ def test_a_foreign_context_is_replaced_only_if_its_server_refuses_connections(tm
     with reserve_port() as server:
         cluster = {"server": f"https://127.0.0.1:{server.getsockname()[1]}"}
         kubeconfig.write_text(json.dumps({"clusters": [{"name": "kind-a", "cluster": cluster}]}))
-        check_replaceable("a", str(kubeconfig), warnings.append)
+        check_replaceable("kind-a", str(kubeconfig), warnings.append)
         server.listen()
-        check_replaceable("b", str(kubeconfig), warnings.append)
+        check_replaceable("kind-b", str(kubeconfig), warnings.append)
         with pytest.raises(CtlError, match="belongs to another cluster"):
-            check_replaceable("a", str(kubeconfig), warnings.append)
+            check_replaceable("kind-a", str(kubeconfig), warnings.append)
     [warning] = warnings
     assert 'replacing the context "kind-a"' in warning
 
@@ -36,7 +36,7 @@ def test_a_context_stays_if_its_server_is_remote_or_cannot_be_probed(tmp_path, m
         json.dumps({"clusters": [{"name": "kind-a", "cluster": {"server": f"https://{host}"}}]})
     )
     with pytest.raises(CtlError, match="belongs to another cluster"):
-        check_replaceable("a", str(tmp_path / "config"), print)
+        check_replaceable("kind-a", str(tmp_path / "config"), print)
     assert [call.args[0] for call in connect.mock_calls] == probed
 
 

@@ -153,7 +153,7 @@ def commands(parent, monkeypatch):
             raise CtlError("cannot start")
 
     monkeypatch.setattr(lifecycle, "run_command", record)
-    monkeypatch.setattr(lifecycle, "_place", lambda name, *_: replace(PLAIN, cluster_name=name))
+    monkeypatch.setattr(lifecycle, "place", lambda name, *_: replace(PLAIN, cluster_name=name))
     monkeypatch.setattr(lifecycle, "inside", lambda *_, **__: nullcontext())
     return names
 
@@ -308,7 +308,7 @@ def test_a_new_cluster_records_its_name_and_avoids_the_ranges_and_ports_of_other
     free_network = MagicMock(side_effect=lambda needed, networks, avoided: networks[0])
     monkeypatch.setattr(lifecycle, "free_network", free_network)
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.120.0.1")
-    settings = lifecycle._place("a", Layout(parent), Plan(["vm"]), "/docker.sock")
+    settings = lifecycle.place("a", Layout(parent), Plan(["vm"]), "/docker.sock")
     assert "10.120.0.1" in map(str, free_network.call_args.kwargs["needed"])
     assert (settings.cluster_name, settings.docker_socket) == ("a", "/docker.sock")
     assert (settings.network, settings.port_offset) == (other.network + 1, lifecycle.PREFERRED_OFFSET)

@@ -1,0 +1,1 @@
+"""minikube's most common commands, as a thin layer over a named cluster."""
