@@ -22,8 +22,9 @@ from knarr.cri_runtime.pod.isolation import use_ptrace
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
 from knarr.linux import ptrace_mode
-from knarr.network import cluster_addresses, proxy_variables
+from knarr.network import cluster_addresses
 from knarr.network.loopback.addresses import TABLE
+from knarr.processes import proxy_variables
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 from knarr.storage import full_disk
 
