@@ -5,8 +5,9 @@ memory does not take the daemon with it, and it releases all its memory on exit.
 
 Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and responds with
 the fields of ``unpack.Usage`` and the diff ID, or with an error. During a job it may request the lower layers
-with ``{"need": true}``, and then waits for a line that confirms that they are unpacked. It also reports its position in
-the blob with ``{"read_bytes": N}``, which needs no response. It exits when the socket closes or its parent dies.
+with ``{"need": true}``, and then waits for their paths, which arrive once they are unpacked. It also reports its
+position in the blob with ``{"read_bytes": N}``, which needs no response. It exits when the socket closes or its parent
+dies.
 """
 
 import json
@@ -51,11 +52,12 @@ def main() -> None:
 
 def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict[str, Any]:
     def below() -> Sequence[Path]:
-        if job["lowers"]:
-            _send(channel, {"need": True})
-            if not lines.readline():
-                raise UnsafeLayer("the layer is no longer needed")
-        return [Path(path) for path in job["lowers"]]
+        if not job["has_lowers"]:
+            return []
+        _send(channel, {"need": True})
+        if not (line := lines.readline()):
+            raise UnsafeLayer("the layer is no longer needed")
+        return [Path(path) for path in json.loads(line)["lowers"]]
 
     def on_read(read_bytes: int) -> None:
         _send(channel, {"read_bytes": read_bytes})

@@ -59,6 +59,8 @@ async def open_images(
     cache = ImageCache(Path(sharing.cache), sharing.cache_bytes_max) if sharing.cache else None
     if sharing.registries:
         hosts = with_fallback(hosts, Path(sharing.registries))
+    if cache:
+        await in_thread(store.snapshots.share_through, cache.unpacked)
     if sharing.lender:
         store.snapshots.borrow_from(Path(sharing.lender))
     async with Session(docker_socket, borrowed_port_file) as session:

@@ -78,6 +78,12 @@ def _usable_cache(bytes_max: int, warn: Callable[[str], None]) -> str:
     return str(cache_directory())
 
 
+def trim_cache() -> None:
+    """Apply the cache's limit after a run has ended. The layers that the run used could not be removed before."""
+    with suppress(CtlError):
+        _usable_cache(cache_bytes_max(), lambda _: None)
+
+
 def add_snapshot_images(
     directory: Path, recorded: Mapping[str, str], targets: Sequence[Path], warn: Callable[[str], None]
 ) -> None:

@@ -50,7 +50,7 @@ lazy from knarr.ctl.local.state.resolution import check, node_name_of, resolve_s
 lazy from knarr.ctl.local.state.settings import Settings
 lazy from knarr.ctl.local.state.settings_file import read_settings, write_settings
 lazy from knarr.ctl.testkit.control_plane import control_plane
-lazy from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
+lazy from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images, trim_cache
 lazy from knarr.ctl.testkit.on_demand import OnDemandEngine
 lazy from knarr.ctl.testkit.options import Options
 lazy from knarr.ctl.testkit.rest import RestClient
@@ -89,7 +89,10 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
         status.close()
         while (not portable.has_exited(arguments["owner"]) or (directory / KEEP).exists()) and not is_stopped():
             time.sleep(POLL_S)
+        has_run_containers = Layout(directory / STATE).runtime_root.exists()
     shutil.rmtree(directory)
+    if has_run_containers:
+        trim_cache()
 
 
 def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:

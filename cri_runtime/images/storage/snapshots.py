@@ -8,6 +8,7 @@ On disk below ``root``::
     snapshots/<key>.owners  the owners that a rootless node cannot set, if any (see layers/owners.py)
     snapshots/<key>.<ids>/  a copy with other owners, which the runtime creates for keep-id
     snapshots/<key>.old-*/  a misread layer that has been replaced; containers may still have it mounted
+    claims/<random>         a link to a snapshot that a test run shares with other runs
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
 An unpacked layer is called a *snapshot*. It is synced to disk and then renamed into place, so it is either complete or
@@ -24,7 +25,8 @@ Snapshots from older releases may need two more checks:
   are deleted when the snapshot is removed.
 
 A test run has its own image store, which reuses the snapshots in the user's store without changing them. The test run
-holds a shared lock on each reused directory, so that garbage collection does not remove the directory.
+holds a shared lock on each reused directory, so that garbage collection does not remove the directory. It also
+shares the layers of pulled images with other test runs (see ``shared_layers.py``).
 """
 
 import asyncio
@@ -33,12 +35,13 @@ import json
 import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import ContentMismatch
@@ -49,11 +52,13 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.progress import Progress, Report, SharedProgress, ignore_progress
 from knarr.cri_runtime.images.storage import unpacking
+from knarr.cri_runtime.images.storage.shared_layers import SharedLayers, try_lock
 from knarr.cri_runtime.images.storage.unpacking import Download, StartCallback
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, Workers
+from knarr.linux import procfs
 from knarr.linux.directories import remove_tree
 from knarr.linux.layer_formats import layer_format
-from knarr.storage.files import is_at, make_directory, replace_file, sync_directory
+from knarr.storage.files import make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
 from knarr.trees.bulk_sync import sync_counted_tree, sync_tree
 
@@ -61,6 +66,7 @@ log = logging.getLogger(__name__)
 
 _KEY_HEX_DIGITS = 32
 _LENDER_PATH_MAX = 100
+_LAYER_FILESYSTEMS = ("ext4", "xfs", "btrfs", "f2fs", "zfs", "tmpfs")
 _WORKER_BYTES_MIN = 1 << 18
 """The minimum blob size for unpacking in a worker process. For smaller blobs, a thread is faster."""
 
@@ -118,6 +124,7 @@ class Snapshots:
         self._known: dict[Digest, Snapshot] = {}
         self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
         self._lender: Path | None = None
+        self._shared: SharedLayers | None = None
         self._borrowed: dict[Digest, Path] = {}
         self._borrowed_locks = ExitStack()
         self.fresh: set[Digest] = set()
@@ -133,11 +140,20 @@ class Snapshots:
     def borrow_from(self, root: Path) -> None:
         """Use the snapshots of the store in ``root`` where possible, until :meth:`close` is called."""
         lender = root.resolve() / self._dir.name
-        # Another user's layers have other owners. Mount options must fit a page, and have special characters.
         with suppress(OSError):
-            is_suitable = len(str(lender)) <= _LENDER_PATH_MAX and not set(",:\\") & set(str(lender))
-            if is_suitable and lender.stat().st_uid == os.geteuid():
+            if _fits_mount_options(lender) and lender.stat().st_uid == os.geteuid():  # else its owners differ
                 self._lender = lender
+
+    def share_through(self, directory: Path) -> None:
+        """Keep the layers of cached images in ``directory``, if it is suitable, until :meth:`close` is called."""
+        with suppress(OSError):
+            directory = directory.resolve()
+            if _fits_mount_options(directory) and _can_hold_layers(directory.parent, self._dir):
+                self._shared = SharedLayers(directory, self._dir.with_name("claims"))
+                self._borrowed_locks.callback(self._shared.close)
+                for path in self._shared.resume():
+                    if (snapshot := self._load(path)) and not snapshot.has_wrong_owners:
+                        self._borrowed[snapshot.chain_id] = path
 
     def close(self) -> None:
         """Allow the other store to remove the snapshots that this one has borrowed."""
@@ -149,7 +165,7 @@ class Snapshots:
             return chain_id in self._borrowed
         path = self._lender / chain_id.hex[:_KEY_HEX_DIGITS]
         with suppress(OSError), ExitStack() as stack:
-            is_locked = _try_lock(stack, path, fcntl.LOCK_SH)
+            is_locked = try_lock(stack, path, fcntl.LOCK_SH)
             snapshot = self._load(path) if is_locked else None
             if snapshot is None or snapshot.chain_id != chain_id or not (snapshot.is_synced and snapshot.matches_go):
                 return False
@@ -173,7 +189,7 @@ class Snapshots:
 
         The chain ID alone is not enough, because a repair changes the files.
         """
-        if directory.parent not in (self._dir, self._lender):
+        if directory.parent != self._dir and directory not in self._borrowed.values():
             return None
         return f"{directory.name} {directory.with_suffix('.json').stat().st_mtime_ns}"
 
@@ -245,6 +261,7 @@ class Snapshots:
         verify: bool = False,
         report: Report = ignore_progress,
         download: Download | None = None,
+        cached_blobs: Sequence[Digest] = (),
     ) -> Snapshot:
         """Unpack the blob ``layer`` into a snapshot, unless an intact snapshot already exists.
 
@@ -257,6 +274,7 @@ class Snapshots:
             verify: whether to check an existing snapshot for damage, as a pull does.
             report: called in the event loop with the progress, even if a concurrent call does the unpacking.
             download: the download of the blob, if it is still running. The pool of workers must then be open.
+            cached_blobs: the blobs from the lowest layer up to this one, if other test runs may share the snapshot.
 
         To unpack the layers of an image in parallel, call this method for a layer only after the layer below it has
         begun to unpack. Otherwise, upper layers could occupy all worker processes while they wait for a lower layer.
@@ -278,18 +296,19 @@ class Snapshots:
                 snapshot = self.get(chain_id)
             if snapshot is None or is_misread or not (is_borrowed or await self._is_intact(snapshot, verify)):
                 self.fresh.add(chain_id)
-                async with self.scratch() as scratch:
-                    size = download.size_bytes if download else self._blobs.size(layer)
+                size = download.size_bytes if download else self._blobs.size(layer)
+                limits = self.limits or Limits()
 
-                    def on_read(read_bytes: int) -> None:
-                        if not download or download.verified.is_set():  # clients show one state for each layer
-                            report(Progress(layer, "unpacking", read_bytes, size))
+                def on_read(read_bytes: int) -> None:
+                    if not download or download.verified.is_set():  # clients show one state for each layer
+                        report(Progress(layer, "unpacking", read_bytes, size))
 
-                    job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self.limits or Limits(), on_read)
+                async def unpack_into(target: Path, may_use_worker: bool = True) -> Usage:
+                    job = Job(self._blobs.path(layer), target, lambda: self._lowers(chain), limits, on_read)
                     if download and not download.verified.is_set():
                         job = replace(job, partial=self._blobs.partial_path(layer))
                         work = unpacking.unpack_download(self.workers, job, below, on_start, download, diff_id)
-                    elif self.workers.open and size >= _WORKER_BYTES_MIN:
+                    elif may_use_worker and self.workers.open and size >= _WORKER_BYTES_MIN:
                         work = unpacking.unpack_in_process(self.workers, job, below, on_start)
                     else:
                         work = unpacking.unpack_in_thread(job, below, on_start)
@@ -298,17 +317,59 @@ class Snapshots:
                         raise ContentMismatch(
                             f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}"
                         )
-                    if is_misread:
-                        log.warning(
-                            "replacing a layer that an older release unpacked wrongly", extra={"layer": diff_id}
+                    return usage
+
+                shared = self._shared if snapshot is None and cached_blobs else None
+                snapshot = await self._share(shared, diff_id, chain_id, cached_blobs, unpack_into) if shared else None
+                if snapshot is None:
+                    if shared and download:
+                        await download.verified.wait()
+                    async with self.scratch() as scratch:
+                        # After a failed attempt to share, all workers may be busy with layers that wait for this one.
+                        usage = await unpack_into(scratch, may_use_worker=shared is None)
+                        if is_misread:
+                            log.warning(
+                                "replacing a layer that an older release unpacked wrongly", extra={"layer": diff_id}
+                            )
+                            await in_thread(self._set_aside, chain_id)
+                        # The worker is free, so the next layer is unpacked while this one waits for the disk.
+                        snapshot = await in_thread(
+                            self._install, scratch, diff_id, self.path(chain_id), chain_id, usage
                         )
-                        await in_thread(self._set_aside, chain_id)
-                    # The worker is free, so the next layer is unpacked while this one waits for the disk.
-                    snapshot = self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
+                self._known[chain_id] = snapshot
                 on_read(size)
                 report(Progress(layer, "unpacked", size, size))
             on_start()
             return snapshot
+
+    async def _share(
+        self,
+        shared: SharedLayers,
+        diff_id: Digest,
+        chain_id: Digest,
+        blobs: Sequence[Digest],
+        unpack_into: Callable[[Path], Awaitable[Usage]],
+    ) -> Snapshot | None:
+        """Borrow a snapshot from other test runs, or unpack it for them. Return None if their directory fails."""
+        name = self.path(chain_id).name
+        try:
+            path = await in_thread(shared.borrow, name, blobs) if blobs[-1] in self._blobs else None
+            if path is None or (snapshot := self._load(path)) is None:
+                path = await in_thread(shared.reserve, name, blobs)
+                try:
+                    unpacking.create_root(scratch := path.with_name("unpacking"))
+                    usage = await unpack_into(scratch)
+                    snapshot = await in_thread(self._install, scratch, diff_id, path, chain_id, usage)
+                    await in_thread(record_owners, [path])  # a container's start would otherwise change the files
+                    await in_thread(shared.publish, path, blobs, usage.size_bytes, usage.inodes)
+                except BaseException:
+                    await in_thread(shared.release, path)
+                    raise
+        except OSError as err:
+            log.warning("cannot share a layer with other test runs", extra={"layer": diff_id, "cause": str(err)})
+            return None
+        self._borrowed[chain_id] = path
+        return snapshot
 
     @asynccontextmanager
     async def scratch(self) -> AsyncIterator[Path]:
@@ -327,12 +388,14 @@ class Snapshots:
         async with self._locks(chain_id):
             self.fresh.add(chain_id)
             if not (self._borrow(chain_id) or self.get(chain_id)):  # ``ensure`` checks an existing one before its use
-                self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
+                self._known[chain_id] = await in_thread(
+                    self._install, scratch, diff_id, self.path(chain_id), chain_id, usage
+                )
 
     def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
         return [self.path(chain_id) for chain_id in reversed(chain[:-1])]
 
-    def _install(self, scratch: Path, diff_id: Digest, chain_id: Digest, usage: Usage) -> Snapshot:
+    def _install(self, scratch: Path, diff_id: Digest, target: Path, chain_id: Digest, usage: Usage) -> Snapshot:
         """Move an unpacked layer to its final path, durably. Blocks."""
         # The counts from unpacking save listing the layer again, an eighth of the CPU time to pull one with many files.
         size_on_disk = usage.size_bytes if usage.is_exact else file_bytes(scratch)
@@ -348,7 +411,6 @@ class Snapshots:
             matches_go=True,
             uses_ptrace=not layer_format().is_overlay,
         )
-        target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)
         try:
             scratch.rename(target)
@@ -360,13 +422,13 @@ class Snapshots:
             sync_tree(target)
         if owners_file(scratch).exists():
             owners_file(scratch).replace(owners_file(target))
-            sync_directory(self._dir)  # the record must not become durable without the owners
+            sync_directory(target.parent)  # the record must not become durable without the owners
         else:
             owners_file(target).unlink(missing_ok=True)
         record = scratch.with_suffix(".json")
         replace_file(record, json.dumps(asdict(snapshot)))
         record.replace(target.with_suffix(".json"))
-        sync_directory(self._dir)
+        sync_directory(target.parent)
         return snapshot
 
     def all(self, omit: Iterable[Digest] = ()) -> Iterator[Snapshot]:
@@ -383,7 +445,7 @@ class Snapshots:
         for snapshot in unused:
             path = self.path(snapshot.chain_id)
             with ExitStack() as stack:
-                if not _try_lock(stack, path, fcntl.LOCK_EX):  # a test run has borrowed it
+                if not try_lock(stack, path, fcntl.LOCK_EX):  # a test run has borrowed it
                     continue
                 self._known.pop(snapshot.chain_id, None)
                 self._checked.discard(snapshot.chain_id)
@@ -397,17 +459,18 @@ class Snapshots:
         return freed
 
 
-def _try_lock(stack: ExitStack, directory: Path, mode: int) -> bool:
-    """Lock a snapshot until ``stack`` closes. Return False if a conflicting lock exists. Raises OSError."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    stack.callback(os.close, fd)
-    try:
-        fcntl.flock(fd, mode | fcntl.LOCK_NB)
-    except BlockingIOError:
+def _fits_mount_options(directory: Path) -> bool:
+    """Return whether layers below ``directory`` can be listed in ``lowerdir=``, which must fit a page."""
+    return len(str(directory)) <= _LENDER_PATH_MAX and not set(",:\\") & set(str(directory))
+
+
+def _can_hold_layers(directory: Path, proven: Path) -> bool:
+    """Return whether containers can run from ``directory``, given that they can from ``proven``. Raises OSError."""
+    above = [mount for mount in reversed(procfs.mounts()) if directory.is_relative_to(mount.target)]
+    mount = max(above, key=lambda mount: len(mount.target), default=None)
+    if mount is None or "noexec" in mount.options:
         return False
-    except OSError:  # the file system has no such locks, so nothing can be borrowed from it
-        return mode == fcntl.LOCK_EX
-    return is_at(fd, directory)
+    return mount.filesystem in _LAYER_FILESYSTEMS or directory.stat().st_dev == proven.stat().st_dev
 
 
 def _remove_trees(paths: Iterable[Path]) -> None:

@@ -43,7 +43,7 @@ async def unpack_in_thread(job: Job, below: Below, on_start: StartCallback) -> t
 
     def work() -> tuple[Usage, Digest]:
         with ReportingReader(job.blob.open("rb"), on_read) as blob, LayerReader(blob) as reader:
-            return unpack(reader, job.target, job.lowers, job.limits), reader.diff_id()
+            return unpack(reader, job.target, job.lowers(), job.limits), reader.diff_id()
 
     on_start()  # it occupies no process, so it cannot block the layers above
     await below()

@@ -37,8 +37,8 @@ class Job:
 
     blob: Path
     target: Path
-    lowers: Sequence[Path]
-    """The layers below, topmost first. They need not exist yet."""
+    lowers: Callable[[], Sequence[Path]]
+    """Returns the layers below, topmost first. Their paths are final only once they are unpacked."""
     limits: Limits
     on_read: Callable[[int], None]
     """Receives the number of bytes of the blob that the worker has read so far."""
@@ -110,7 +110,7 @@ class _Worker:
 
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
-        paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
+        paths = {"blob": str(job.blob), "target": str(job.target), "has_lowers": bool(job.lowers())}
         self._send({**paths, "partial": str(job.partial or ""), "limits": asdict(job.limits)})
         while True:
             response = await self._receive()
@@ -118,7 +118,7 @@ class _Worker:
                 job.on_read(response["read_bytes"])
             elif "need" in response:
                 await below()
-                self._send({"there": True})
+                self._send({"lowers": [*map(str, job.lowers())]})
             else:
                 break
         if "unsafe" in response:

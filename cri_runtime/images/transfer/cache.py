@@ -6,6 +6,9 @@
 
 Any number of processes may use the cache, and each may be killed at any time. Readers take no lock, and no file is
 trusted: a blob is hashed before it enters an image store, and a blob that is missing or damaged is downloaded again.
+
+The unpacked layers (``storage/shared_layers.py``) get the space that the blobs leave. They are in a second directory,
+because CI jobs archive this one: unpacked layers would make the archive much larger, and may be unreadable to tar.
 """
 
 import fcntl
@@ -24,6 +27,7 @@ from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor, parse_descriptor
 from knarr.cri_runtime.images.oci.reference import Reference, parse
+from knarr.cri_runtime.images.storage.shared_layers import trim
 from knarr.storage.files import make_directory, replace_file
 from knarr.storage.stored_records import NewerFormat, check_version
 
@@ -96,7 +100,8 @@ class ImageCache:
         self._directory = directory
         self._blobs = directory / "blobs"
         self._index = directory / "index.json"
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
+        self.unpacked = directory.with_name(f"{directory.name}-unpacked")
 
     def check(self) -> None:
         """Create the cache if necessary, and apply its limit. Raises OSError or NewerFormat if it cannot be used."""
@@ -105,7 +110,9 @@ class ImageCache:
             raise PermissionError(f"{nearest} belongs to another user")
         with self._locked():
             if entries := self._read():
-                self._write(with_entry(entries, entries[0], self._bytes_max))
+                self._write(with_entry(entries, entries[0], self.bytes_max))
+            else:
+                trim(self.unpacked, [], 0)
 
     def find(self, reference: Reference, platform: str) -> Entry | None:
         """Return the entry for an image name, or None."""
@@ -127,7 +134,7 @@ class ImageCache:
         """Add an image whose blobs are in ``store``, and remove the least recently used images that no longer fit."""
         try:
             with self._locked():
-                entries = with_entry(self._read(), entry, self._bytes_max)
+                entries = with_entry(self._read(), entry, self.bytes_max)
                 self._write(entries)  # first, to make room
                 try:
                     for digest in {digest for kept in entries for digest in kept.blobs} & entry.blobs.keys():
@@ -143,7 +150,7 @@ class ImageCache:
     def clear(self) -> int:
         """Remove all images, and return the number of bytes freed. Raises OSError."""
         if not self._blobs.exists():
-            return 0
+            return trim(self.unpacked, [], 0)
         with self._locked(), suppress(NewerFormat):  # the release that wrote the files can remove them
             self._read()
             return self._write([])
@@ -202,9 +209,10 @@ class ImageCache:
         return []
 
     def _write(self, entries: Sequence[Entry]) -> int:
-        """Replace the index, remove the blobs that it does not list, and return their size. Hold the lock."""
+        """Replace the index, remove the files that it does not list, and return their size. Hold the lock."""
         listed = {self._path(digest) for entry in entries for digest in entry.blobs}
-        freed = 0
+        sizes = {digest: size for entry in entries for digest, size in entry.blobs.items()}
+        freed = trim(self.unpacked, [entry.blobs for entry in entries], self.bytes_max - sum(sizes.values()))
         for path in set(self._blobs.iterdir()) - listed:  # first, because the disk may be full
             with suppress(FileNotFoundError):  # a reader has found it damaged
                 freed += path.lstat().st_size

@@ -13,6 +13,9 @@ from knarr.cri_runtime.images.oci.reference import Reference
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.cri_runtime.images.transfer.cache import Entry, ImageCache, hash_login, may_use_offline
 
+_GROWTH = 3
+"""A typical image needs this many times the size of its blobs once it is unpacked too."""
+
 
 @dataclass(frozen=True)
 class Resolved:
@@ -35,6 +38,10 @@ class CachedPulls:
         self._store = store
         self._cache = cache
         self.is_enabled = cache is not None
+
+    def has_room_for(self, image: Manifest) -> bool:
+        """Return whether the cache is likely to be large enough for an image together with its unpacked layers."""
+        return self._cache is not None and sum(layer.size for layer in image.layers) * _GROWTH <= self._cache.bytes_max
 
     async def find(self, reference: Reference, platform: Platform) -> Entry | None:
         """Return the cache's entry for an image, or None if there is none."""

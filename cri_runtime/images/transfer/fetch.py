@@ -83,6 +83,7 @@ class Fetcher:
         await self.blob(resolved.remote, document.config, ignore_progress)
         config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
         chain = chain_ids(config.diff_ids)
+        cached_blobs = [layer.digest for layer in document.layers] if self._cache.has_room_for(document) else []
         readable, arrived, started, done = ([asyncio.Event() for _ in document.layers] for _ in range(4))
 
         async def fetch(number: int, layer: Descriptor) -> None:
@@ -113,6 +114,7 @@ class Fetcher:
                 verify=True,
                 report=report,
                 download=Download(layer.size, arrived[number]),
+                cached_blobs=cached_blobs[: number + 1],
             )
             done[number].set()
 

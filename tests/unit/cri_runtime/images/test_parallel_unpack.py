@@ -189,6 +189,6 @@ def test_a_worker_of_a_pull_starts_no_helper(helpers, tmp_path):
         for name in "abc":
             archive.addfile(tarfile.TarInfo(name))
     (tmp_path / "layer").mkdir()
-    job = {"blob": tmp_path / "blob", "target": tmp_path / "layer", "lowers": [], "limits": {}}
+    job = {"blob": tmp_path / "blob", "target": tmp_path / "layer", "has_lowers": False, "partial": "", "limits": {}}
     assert worker._run_job(job, Mock(), Mock())["inodes"] == 3
     assert helpers == []

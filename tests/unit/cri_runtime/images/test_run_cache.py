@@ -3,8 +3,10 @@
 import itertools
 import json
 import os
+import shutil
 import ssl
 from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -21,6 +23,8 @@ from knarr.cri_runtime.images.errors import ImageNotFound, NotInRegistry, Regist
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor
 from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.images.storage import snapshots
+from knarr.cri_runtime.images.storage.shared_layers import SharedLayers
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer import cache
 from knarr.cri_runtime.images.transfer.cache import (
@@ -57,8 +61,10 @@ class World:
 async def world(tmp_path, store, add, tar, e, faulty, monkeypatch) -> AsyncIterator[World]:
     monkeypatch.setattr(remote, "backoff_s", lambda _: 0)
     monkeypatch.setattr(cache, "_HASH_ROUNDS", 1)
+    monkeypatch.setattr(snapshots, "_LENDER_PATH_MAX", 1000)  # the paths of tests are long
     world = World(tmp_path / "cache")
     numbers = itertools.count()
+    runs = ExitStack()
 
     async def guard(request: web.Request, handler: Any) -> web.StreamResponse:
         if "/app/" in request.path:
@@ -77,13 +83,17 @@ async def world(tmp_path, store, add, tar, e, faulty, monkeypatch) -> AsyncItera
     def start_run() -> tuple[Puller, ImageStore]:
         own = ImageStore(tmp_path / f"run{next(numbers)}")
         world.requests.clear()
-        return Puller(own, Registries(), session, ImageCache(world.directory, 1 << 20)), own
+        image_cache = ImageCache(world.directory, 1 << 20)
+        own.snapshots.share_through(image_cache.unpacked)
+        runs.callback(own.snapshots.close)
+        return Puller(own, Registries(), session, image_cache), own
 
     async with faulty(tmp_path / "registry", guard) as address, Session() as session:
         world.name = f"{address}/app:1"
         world.publish = publish
         world.start_run = start_run
-        yield world
+        with runs:
+            yield world
 
 
 async def pull(world: World, auth: Auth | None = None, name: str = "") -> Digest:
@@ -353,3 +363,101 @@ async def test_a_borrowed_layer_is_removed_by_neither_store_until_it_is_returned
     borrower.snapshots.close()
     await store.sweep()
     assert not layer.exists()
+
+
+async def run_with_layer(world: World) -> tuple[ImageStore, Path]:
+    """Pull the image in a new run, and return the run's store and the directory of the image's layer."""
+    puller, store = world.start_run()
+    (layer,) = await store.lower_dirs((await puller.pull(world.name)).id)
+    return store, layer
+
+
+def end_run(store: ImageStore) -> None:
+    store.snapshots.close()
+    shutil.rmtree(store.root)
+
+
+async def test_a_later_run_uses_the_layer_that_an_earlier_run_unpacked(world: World) -> None:
+    await world.publish()
+    first, layer = await run_with_layer(world)
+    end_run(first)
+    ImageCache(world.directory, 1 << 20).check()
+    second, same = await run_with_layer(world)
+    assert same == layer
+    await second.remove(world.name)
+    assert (layer / "version").exists()
+
+
+@pytest.mark.parametrize("change", ["content", "mode", "copy", pytest.param("owner", marks=pytest.mark.root)])
+async def test_a_shared_layer_that_has_changed_is_unpacked_again(world: World, change: str, tmp_path: Path) -> None:
+    await world.publish()
+    first, layer = await run_with_layer(world)
+    end_run(first)
+    file = layer / "version"
+    content, before = file.read_bytes(), file.stat()
+    while file.stat().st_ctime_ns == before.st_ctime_ns:  # the kernel's clock for files is coarse
+        match change:
+            case "content":
+                file.write_bytes(b"x" * len(content))
+                os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+            case "mode":
+                file.chmod(0o600)
+            case "owner":
+                os.chown(file, 1234, 1234)
+            case "copy":
+                shutil.copytree(layer.rename(tmp_path / os.urandom(4).hex()), layer)
+    _, fresh = await run_with_layer(world)
+    assert (fresh / "version").read_bytes() == content
+    assert (fresh / "version").stat().st_uid == before.st_uid
+    assert not layer.exists()
+
+
+@pytest.mark.parametrize("protection", ["lock", "claim"])
+async def test_a_shared_layer_is_removed_only_when_no_run_uses_it(world: World, protection: str) -> None:
+    await world.publish()
+    store, layer = await run_with_layer(world)
+    if protection == "claim":  # the runtime has crashed, and its containers still run
+        store.snapshots.close()
+    else:  # the run's directory is in another mount namespace
+        shutil.rmtree(store.root / "claims")
+    ImageCache(world.directory, 0).clear()
+    assert (layer / "version").exists()
+    end_run(store)
+    assert ImageCache(world.directory, 0).clear() > 0
+    assert not layer.parent.exists()
+
+
+async def test_a_restarted_runtime_finds_its_shared_layers(world: World) -> None:
+    await world.publish()
+    store, layer = await run_with_layer(world)
+    store.snapshots.close()
+    restarted = ImageStore(store.root)
+    restarted.snapshots.share_through(layer.parent.parent)
+    assert await restarted.lower_dirs(world.name) == [layer]
+    restarted.snapshots.close()
+
+
+async def test_unpacked_layers_count_towards_the_limit_and_go_before_blobs(world: World) -> None:
+    await world.publish()
+    store, layer = await run_with_layer(world)
+    end_run(store)
+    blobs = [*(world.directory / "blobs").iterdir()]
+    ImageCache(world.directory, sum(blob.stat().st_size for blob in blobs) + 100).check()
+    assert not layer.exists()
+    assert all(blob.exists() for blob in blobs)
+
+
+async def test_a_shared_layer_needs_its_own_blob_and_not_only_its_diff_id(world: World, tmp_path: Path) -> None:
+    await world.publish()
+    store, layer = await run_with_layer(world)
+    other = SharedLayers(layer.parent.parent, tmp_path / "claims")
+    assert other.borrow(layer.name, [Digest.of(b"another blob")]) is None
+    assert other.borrow(layer.name, [store.get(world.name).layers[0].descriptor.digest]) == layer
+    other.close()
+
+
+async def test_a_run_unpacks_for_itself_if_it_cannot_share(world: World) -> None:
+    await world.publish()
+    ImageCache(world.directory, 0).unpacked.write_text("not a directory")
+    store, layer = await run_with_layer(world)
+    assert layer.is_relative_to(store.root)

@@ -47,7 +47,7 @@ def test_a_dead_worker_of_the_proxy_reports_no_counters(run):
 
 def test_a_dead_worker_that_unpacks_layers_is_reported_with_its_status(run, tmp_path):
     async def request():
-        job = unpacking.Job(tmp_path / "blob", tmp_path, [], unpacking.Limits(), on_read=None)
+        job = unpacking.Job(tmp_path / "blob", tmp_path, list, unpacking.Limits(), on_read=None)
         await unpacking._Worker(dying_process(), *await lost_connection()).unpack(job, below=None)
 
     with pytest.raises(unpacking.WorkerLost, match="status 3"):
