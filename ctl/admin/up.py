@@ -44,7 +44,6 @@ from knarr.ctl.local.host.node_readiness import wait_for_node
 from knarr.ctl.local.host.port_forwarder.start import is_forwarded
 from knarr.ctl.local.host.ports import check_available, check_network
 from knarr.ctl.local.host.processes import find
-from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
 from knarr.ctl.local.host.relocation import check_move
 from knarr.ctl.local.host.restart import find_outdated, restart_components
 from knarr.ctl.local.host.rootless import isolation
@@ -302,8 +301,6 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
     if absent and settings.has_node:
         kubelet = nodes(settings)[0].kubelet
         check_host(cluster, starts_node=any(component.name == kubelet for component in absent))
-    if warning := changed_proxy_warning(cluster, os.environ):
-        report(warning)
     is_new = not layout.config.exists()
     overdue = overdue_files(cluster)
     if settings.joined and not settings.is_guest:

@@ -3,11 +3,9 @@
 import os
 lazy import _socket
 
-lazy from knarr.processes.proxy_variables import pass_on
-
 from knarr.ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
 from knarr.ctl.client.global_flags import GlobalFlags
-from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR, TEST_ENGINE_VARIABLE
+from knarr.ctl.lib.defaults import CLUSTERS_VARIABLE, RUN_DIR, STATE_DIR, TEST_ENGINE_VARIABLE
 lazy from knarr.containers.engine_ping import ping
 lazy from knarr.containers.image_replication import replica_endpoints
 lazy from knarr.control.client import Client
@@ -21,6 +19,7 @@ lazy from knarr.ctl.lib.parsing.durations import parse_duration
 lazy from knarr.ctl.local.host.clients import store_access
 lazy from knarr.ctl.local.host.runtime import ensure_runtime
 lazy from knarr.ctl.local.state.cluster import LocalCluster
+lazy from knarr.processes.proxy_variables import pass_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ class Context(GlobalFlags):
             return
         self._has_passed_proxy = True
         is_default = self._run == RUN_DIR
-        pass_on(self._run, os.environ.get("KNARR_CLUSTERS_DIR") or (f"{STATE_DIR}-clusters" if is_default else ""))
+        pass_on(self._run, os.environ.get(CLUSTERS_VARIABLE) or (f"{STATE_DIR}-clusters" if is_default else ""))
 
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
         """Return an API client for use with ``async with``. Raises NoCluster if no cluster is configured.

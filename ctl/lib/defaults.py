@@ -17,6 +17,8 @@ It starts with ``.scratch-`` because every knarr release removes such entries wh
 """
 STARTED = ".scratch-started"
 """The file in the state directory that exists from a successful start of the cluster until its next orderly stop."""
+CLUSTERS_VARIABLE = "KNARR_CLUSTERS_DIR"
+"""The environment variable with the parent of the named clusters' state directories."""
 TEST_ENGINE_VARIABLE = "_KNARR_TEST_ENGINE"
 """The environment variable with the state directory of a test run's Docker engine, which starts on demand."""
 LOOPBACK_VARIABLES = {

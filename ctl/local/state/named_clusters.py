@@ -11,7 +11,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 
-VARIABLE = "KNARR_CLUSTERS_DIR"
+VARIABLE = defaults.CLUSTERS_VARIABLE
 CONTEXT_PREFIX = "kind-"
 DEFAULT_NAME = "knarr"
 """The name of the default cluster, as it appears in the user's kubeconfig."""

@@ -152,13 +152,15 @@ def test_the_credentials_of_builds(cluster: Any, server: Any, tmp_path: Path, mo
     assert_no_leak(cluster, server, outputs, ["helper", "add", "git", "context", "repository", "login"])
 
 
-def test_a_changed_proxy_is_reported_without_its_password(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    outputs = []
-    for _ in range(2):
-        done = cluster.run("up")
-        outputs.append(done.stdout + done.stderr)
-        monkeypatch.setenv("https_proxy", f"http://me:{MARKER}@127.0.0.1:1")
-    assert ["HTTPS_PROXY changed" in output for output in outputs] == [False, True] and not leaks(outputs[1])
+def test_a_changed_proxy_is_passed_on_without_its_password(cluster: Any, server: Any) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("https_proxy", f"http://me:{MARKER}@127.0.0.1:1")
+            results = [cluster.run("up"), cluster.run("image", "pull", "proxied.invalid/app")]
+    finally:
+        cluster.run("image", "ls")  # it has the usual variables again
+    outputs = [done.stdout + done.stderr for done in results]
+    assert "the proxy 127.0.0.1:1" in outputs[1] and not any(map(leaks, outputs))
 
 
 def test_the_credentials_of_commands(cluster: Any, server: Any, tmp_path: Path) -> None:
