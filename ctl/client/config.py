@@ -19,12 +19,12 @@ lazy from knarr.control.client.http.login import Login
 lazy from knarr.control.client.kubeconfig import EXTENSION, entries, mark_of
 lazy from knarr.ctl.client.config_source import (
     UnusableContext,
+    is_served_at,
     local_addresses,
     marked_state_dir,
     source_of,
     warn_about_source,
 )
-lazy from knarr.ctl.client.fast_config import is_served_at
 lazy from knarr.ctl.client.kubeconfig import change_merged
 lazy from knarr.ctl.client.revival import revive
 lazy from knarr.ctl.local.state.location import stopped_after_move

@@ -269,6 +269,13 @@ def marked_state_dir(source: Source) -> str:
     return ""
 
 
+def is_served_at(state_dir: str, url: object) -> bool:
+    """Return whether ``url`` is the address of the cluster's HTTP API. A user may have edited the kubeconfig."""
+    with suppress(OSError, ValueError):
+        return entries(read_config(Path(state_dir, "kubeconfig")), "clusters").get("knarr", {}).get("server") == url
+    return False
+
+
 def other_state_dir(context: GlobalFlags) -> str:
     """Return a note if the command uses the default state directory but the current context uses another, or ""."""
     if context.state_dir is not None:

@@ -12,8 +12,7 @@ from knarr.ctl.lib.parsing.cli import Command, Group, at_least, echo, option
 from knarr.ctl.lib.parsing.parser import UnknownCommand, UsageError
 from knarr.ctl.lib.parsing.program import Program
 lazy from knarr.control.api import errors
-lazy from knarr.ctl.client.config_source import marked_state_dir, source_of
-lazy from knarr.ctl.client.fast_config import is_served_at
+lazy from knarr.ctl.client.config_source import is_served_at, marked_state_dir, source_of
 lazy from knarr.ctl.kubectl.plugins import exec_plugin, find_plugin
 
 TYPE_CHECKING = False

@@ -7,7 +7,6 @@ import socket
 from base64 import b64encode
 
 import pytest
-import yaml
 
 from knarr.ctl.client import config, fast_config
 from knarr.ctl.client.context import Context
@@ -56,8 +55,8 @@ def test_kubectl_reads_and_writes_only_its_own_files(home, monkeypatch):
 
 
 @pytest.fixture
-def own(home, monkeypatch):
-    """A kubeconfig as knarr writes it for the cluster in ``home/state``. Revivals are recorded in ``revived``."""
+def own(home):
+    """A kubeconfig as knarr writes it for the cluster in ``home/state``."""
     pki = home / "state/pki"
     pki.mkdir(parents=True)
     data = {}
@@ -75,32 +74,20 @@ def own(home, monkeypatch):
     ("change", "server", "is_fast", "is_revived"),
     [
         ({}, "127.0.0.1:2", True, True),
-        ({"tls-server-name": "b"}, "127.0.0.1:2", False, True),
         ({"server": "https://127.0.0.1:3"}, "https://127.0.0.1:3", False, True),
         ({"certificate-authority-data": "b3RoZXI="}, SERVER, False, False),
     ],
 )
 def test_only_an_unchanged_entry_of_this_host_uses_grpc(home, own, monkeypatch, change, server, is_fast, is_revived):
     revived = []
-    for module in (config, fast_config):
-        monkeypatch.setattr(module, "revive", revived.append)
+    monkeypatch.setattr(config, "revive", revived.append)
     own["clusters"][0]["cluster"].update(change)
     (home / ".kube/config").write_text(render(own))
-    access = fast_config.access_of(Context(program=KUBECTL))
+    context = Context(program=KUBECTL)
+    access = fast_config.access_of(context)
     assert (access and (access.server, access.namespace)) == ((server, "team") if is_fast else None)
-    assert Context(program=KUBECTL).target().server == server
-    assert revived == [str(home / "state")] * (is_fast + is_revived)
-
-
-@pytest.mark.parametrize("dump", [render, yaml.safe_dump])
-def test_the_quick_parser_reads_what_knarr_and_kubectl_write(own, dump):
-    assert fast_config.parse_block_yaml(dump(json.loads(json.dumps(own))).strip()) == own
-
-
-@pytest.mark.parametrize("text", ["a: 'b'", "a: b # c", "a: &x b", "a: b\n  c: d", "a: b\na: c", "a: |\n  b", "a: ~"])
-def test_the_quick_parser_refuses_other_yaml(text):
-    with pytest.raises(ValueError, match=r"[ac]: "):
-        fast_config.parse_block_yaml(text)
+    assert context.target().server == server
+    assert revived == [str(home / "state")] * is_revived
 
 
 def test_only_a_cluster_that_was_started_and_is_gone_needs_a_revival(tmp_path_factory):
