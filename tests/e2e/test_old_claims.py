@@ -159,13 +159,14 @@ def test_postgresql_keeps_its_rows(kind: str, command: str, commit: str) -> None
     """The database is in the image's anonymous volume. The older release is stopped, as its upgrade requires."""
 
     def query(prefix: str, text: str) -> str:
-        return until(lambda: shop.sh(f'{prefix} psql -qtAc "{text}"'), text, TIMEOUT_S, retry_on=AssertionError)
+        return until(lambda: shop.sh(f'{prefix} psql -tAc "{text}"'), text, TIMEOUT_S, retry_on=AssertionError)
 
     with on_pods(kind, commit, POSTGRES_IMAGE, SERVE) as (shop, old):
         query(f"{old} exec deployment/db --", "create table orders as select 'tea'")
         before = read(shop, f"{old} exec deployment/db --")
         shop.sh("ctl upgrade" if commit == releases.PREVIOUS else "ctl down")
         if command == "dev":
+            shop.sh("ctl up")
             with shop.running("ctl dev") as output:
                 printed = output.expect("(?s).*db is ready")[0]
         else:

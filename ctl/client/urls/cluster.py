@@ -113,7 +113,7 @@ class ClusterObject:
         return self._invalid_reference and f"has an invalid reference: {self._invalid_reference}"
 
     async def _service_targets(self, service: Service, nodes: list[str]) -> list[Target]:
-        found = targets.service_targets(service, nodes, self._is_local)
+        found = targets.service_targets(service, nodes)
         if all(target.is_listening is None for target in found):
             return found
         selector = ",".join(f"{key}={value}" for key, value in service.spec.selector.items())

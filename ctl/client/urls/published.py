@@ -4,11 +4,6 @@ from collections.abc import Mapping
 
 PUBLIC_SUFFIX, LOCAL_SUFFIX = "-published", "-local"
 """The Service name suffixes for ports published on all host addresses and on a single address, respectively."""
-HOST_PORTS = "knarr.dev/host-ports"
-"""A Service annotation that lists the ports that are also published as the pod's host ports.
-
-Its value is a JSON object that maps port names to host addresses, where "" means all addresses.
-"""
 
 
 def is_public(port: Mapping[str, object]) -> bool:

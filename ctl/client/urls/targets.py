@@ -3,7 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -24,10 +23,8 @@ from knarr.ctl.client.urls.model import (
     scheme_of,
     speaks_http,
 )
-from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
 from knarr.formats.patterns import PatternError, fullmatch
-from knarr.network.forwarded_ports import ANY
 from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
@@ -89,16 +86,8 @@ def _matches(pattern: str, path: str) -> bool:
     return False
 
 
-def _host_addresses(service: Service) -> dict[str, str]:
-    """Map the name of each Service port that ``ctl dev`` has published as a host port to its host address."""
-    with suppress(ValueError, TypeError):
-        addresses = dict(json.loads(service.metadata.annotations.get(HOST_PORTS, "{}")))
-        return {name: str(address or ANY) for name, address in addresses.items()}
-    return {}
-
-
-def service_targets(service: Service, nodes: Sequence[str], is_local: bool = True) -> list[Target]:
-    """Return the addresses of each TCP port of a Service. ``is_local`` says whether ctl runs on the cluster's host.
+def service_targets(service: Service, nodes: Sequence[str]) -> list[Target]:
+    """Return the addresses of each TCP port of a Service.
 
     Raises CtlError if the Service cannot have a URL, and NotReady if it has no address yet.
     """
@@ -119,16 +108,11 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
     addresses = [*_external_addresses(service), *spec.externalIPs]
     is_internal = not addresses and spec.type not in ("LoadBalancer", "NodePort")
     targets = []
-    on_host = _host_addresses(service) if is_local else {}
     for port in ports:
         scheme = scheme_of(port.port, port.appProtocol or port.name, port.targetPort.intVal)
         is_http = speaks_http(
             port.port, port.appProtocol or port.name, port.targetPort.strVal or port.targetPort.intVal
         )
-        if port.name in on_host:
-            place = Socket(on_host[port.name], port.port)
-            targets.append(Target(scheme, (place,), backends=(meta.key(service),), is_listening=False, is_http=is_http))
-            continue
         target = _target(scheme, addresses, port.port, service, nodes)
         if not target.sockets and not is_internal:
             raise NotReady("has no external address")

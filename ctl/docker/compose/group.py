@@ -72,7 +72,11 @@ compose = cli.Group(
         },
         **{
             name: f"knarr.ctl.docker.compose.inspect_commands:{name}"
-            for name in ("ps", "ls", "logs", "port", "version")
+            for name in ("ps", "ls", "logs", "port", "images", "volumes", "version")
+        },
+        **{
+            name: f"knarr.ctl.docker.compose.container_commands:{name}"
+            for name in ("cp", "top", "wait", "events", "stats", "attach")
         },
         **{name: f"knarr.ctl.docker.compose.config_commands:{name}" for name in ("config", "convert")},
         "watch": "knarr.ctl.docker.compose.watch:watch",

@@ -1,8 +1,9 @@
-"""Read-only commands: ps, ls, logs, port and version."""
+"""Read-only commands: ps, ls, logs, port, images, volumes and version."""
 
 import json
 from collections import Counter
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
 from knarr.ctl.client.engine.container_rows import format_address, row_of
@@ -11,13 +12,19 @@ from knarr.ctl.docker.prompts import parse_filters
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
-from knarr.ctl.lib.printing import docker_format
+from knarr.ctl.lib.printing import docker_format, tabwriter
 from knarr.ctl.projects.compose.labels import FILES, PROJECT
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.formats import patterns
+lazy from knarr.containers.docker_versions import COMPOSE_VERSION
+lazy from knarr.containers.image_names import familiar, split_name
+lazy from knarr.ctl.docker import volume as volume_commands
 lazy from knarr.ctl.lib.parsing.durations import parse_since
+lazy from knarr.ctl.lib.printing.formatting import ago
+lazy from knarr.ctl.projects.engine.images import find
+lazy from knarr.formats.units import human_size
 lazy from knarr.installation.release import VERSION
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
@@ -187,18 +194,87 @@ def port(
     fail(f"{container.name} does not publish the port {inside}/{protocol}")
 
 
+@compose_command("images")
+@SERVICES
+def images(
+    session: Session,
+    names: Sequence[str],
+    quiet: bool = cli.option("-q", "--quiet", help="Show only IDs."),
+    form: str | None = cli.option("--format", type=cli.choice("table", "json"), help="Output format [table]."),
+) -> None:
+    """List the images of the project's containers."""
+    session.follow_dev()
+    containers = sorted(of_services(session.existing()[2], names), key=lambda container: container.name)
+    records = [_describe_image(session, container) for container in containers]
+    if quiet:
+        print_lines(dict.fromkeys(record["ID"].removeprefix("sha256:") for record in records))
+    elif form == "json":
+        cli.echo(json.dumps(records or None, separators=(",", ":")) + "\n")
+    else:
+        lines = ["CONTAINER\tREPOSITORY\tTAG\tPLATFORM\tIMAGE ID\tSIZE\tCREATED"]
+        for record in records:
+            created = "N/A"
+            if "Created" in record:
+                created = ago(int(datetime.fromisoformat(record["Created"]).timestamp() * 10**9))
+            cells = [record["ContainerName"], record["Repository"] or "<none>", record["Tag"] or "<none>"]
+            cells += [record["Platform"], record["ID"].removeprefix("sha256:")[:12], human_size(record["Size"], 3)]
+            lines.append("\t".join([*cells, created]))
+        cli.echo(tabwriter.layout(lines, gap=3, min_width=20), nl=False)
+
+
+def _describe_image(session: Session, container: Container) -> Data:
+    """Return the fields that ``images --format json`` prints for a container. Its image may have been removed."""
+    name = container.summary["Image"]
+    image: Data = find(session.client.get, f"/images/{container.summary['ImageID']}/json") or {}
+    repository, tag, digest = ("", "", "") if name.startswith("sha256:") else split_name(name)
+    record = {
+        "ID": container.summary["ImageID"],
+        "ContainerName": container.name,
+        "Repository": repository and familiar(repository),
+        "Tag": "" if digest or not repository else tag or "latest",
+        "Platform": "/".join(image[key] for key in ("Os", "Architecture", "Variant") if image.get(key)) or "unknown",
+        "Size": image.get("Size", 0),
+    }
+    times = {"Created": image.get("Created"), "LastTagTime": (image.get("Metadata") or {}).get("LastTagTime")}
+    return record | {key: text for key, text in times.items() if text and not text.startswith("0001")}
+
+
+@compose_command("volumes")
+@SERVICES
+def volumes(
+    session: Session,
+    names: Sequence[str],
+    quiet: bool = cli.option("-q", "--quiet", help="Show only names."),
+    form: str = cli.option(
+        "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
+    ),
+) -> None:
+    """List the project's volumes, or those that the running containers of the named services use."""
+    session.follow_dev()
+    name, _, containers = session.existing(names)
+    running = [container for container in of_services(containers, names) if container.is_up]
+    used = {mount.get("Name") for container in running for mount in container.summary["Mounts"] or ()}
+    listed = session.client.list_volumes(filters={"label": [f"{PROJECT}={name}"]})
+    records = [volume_commands.row_of(volume) for volume in listed if not names or volume["Name"] in used]
+    cli.echo(docker_format.format_rows(records, "{{.Name}}" if quiet else form, volume_commands.COLUMNS), nl=False)
+
+
 @compose_command("version")
 def version(
     session: Session,
     short: bool = cli.option("--short", help="Print only the version number."),
     form: str | None = cli.option("-f", "--format", type=cli.choice("pretty", "json"), help="Output format [pretty]."),
 ) -> None:
-    """Print the version of knarr.
+    """Print the version of knarr. 'docker compose' prints the version of Compose that it imitates.
 
     \b
         ctl compose version --short
     """
+    imitates = session.context.program.prints_docker_summaries
+    number = f"v{COMPOSE_VERSION}" if imitates else VERSION
     if short:
-        cli.echo(VERSION)
+        cli.echo(number.removeprefix("v"))
+    elif form == "json":
+        cli.echo(json.dumps({"version": number}, separators=(",", ":")))
     else:
-        cli.echo(json.dumps({"version": VERSION}) if form == "json" else f"ctl compose version {VERSION}")
+        cli.echo(f"{'Docker Compose' if imitates else 'ctl compose'} version {number}")

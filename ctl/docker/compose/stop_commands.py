@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from knarr.ctl.client.engine.api import Client
 from knarr.ctl.docker.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
 from knarr.ctl.docker.prompts import confirm
 from knarr.ctl.lib.parsing import cli
@@ -45,18 +46,31 @@ def down(
         ctl compose down
         ctl compose -p shop down --volumes
     """
-    name, project, containers = session.existing(names)
-    client = session.client
+    take_down(session.client, *session.existing(names), names, timeout, volumes, remove_orphans, rmi)
+
+
+def take_down(
+    client: Client,
+    name: str,
+    project: Project | None,
+    containers: Sequence[Container],
+    names: Sequence[str] = (),
+    timeout: int | None = None,
+    volumes: bool = False,
+    remove_orphans: bool = False,
+    rmi: str | None = None,
+) -> None:
+    """Remove the ``containers`` and networks of the project ``name``, as ``down`` does with the same flags."""
     services = names or (project.services if project else {container.service for container in containers})
     selected = [c for c in containers if c.service in services and (remove_orphans or not c.is_one_off)]
     orphans = [c for c in containers if remove_orphans and project and c.is_orphan(project) and c not in selected]
 
-    def take_down(container: Container) -> None:
+    def remove(container: Container) -> None:
         stop_container(client, container, timeout, project)
         remove_container(client, container, volumes and container in selected)
 
     pre_start.remove_leftovers(client, name, names)
-    run_in_reverse_order([*selected, *orphans], take_down)
+    run_in_reverse_order([*selected, *orphans], remove)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}
     for network in client.list_networks(filters=filters):

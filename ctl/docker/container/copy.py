@@ -46,6 +46,13 @@ def cp(
         ctl container cp app.conf CONTAINER:/etc/
         ctl container cp CONTAINER:/var/log - | tar t
     """
+    copy_files(client, source, target, archive, follow)
+    if not quiet and target != "-":
+        cli.echo(f"Successfully copied to {target}", err=True)
+
+
+def copy_files(client: Client, source: str, target: str, archive: bool, follow: bool) -> None:
+    """Copy files between the host and the container that is named in ``source`` or ``target``. Raises CtlError."""
     (from_name, from_path), (to_name, to_path) = split(source), split(target)
     if from_name and to_name:
         fail("copying between containers is not supported")
@@ -59,8 +66,6 @@ def cp(
         _copy_out(files, from_path or "/", to_path, keep, follow)
     else:
         _copy_in(files, from_path, to_path or "/", keep, follow)
-    if not quiet and target != "-":
-        cli.echo(f"Successfully copied to {target}", err=True)
 
 
 def split(text: str) -> tuple[str, str]:

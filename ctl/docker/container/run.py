@@ -98,6 +98,11 @@ def attach(
     no_stdin: bool = cli.option("--no-stdin", help="Do not attach STDIN."),
 ) -> None:
     """Attach to a running container's main process. Earlier output is in its logs."""
+    attach_to(client, name, keys, sig_proxy, no_stdin)
+
+
+def attach_to(client: Client, name: str, keys: str, sig_proxy: bool, no_stdin: bool) -> None:
+    """Attach to a container until it exits or the user detaches. Raises Failure with a nonzero exit code."""
     container = client.inspect_container(path_of(name))
     if not container["State"]["Running"] or container["State"]["Restarting"]:
         raise DaemonError("You cannot attach to a stopped container, start it first")

@@ -1,6 +1,7 @@
 """``ctl container stats`` and ``top``: show the resource usage of containers, and their processes."""
 
 import time
+from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -41,11 +42,24 @@ def stats(
     form: str = cli.option("--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."),
 ) -> None:
     """Display a live stream of container resource usage."""
+    print_stats(client, names, every, no_stream, no_trunc, form)
+
+
+def print_stats(
+    client: Client,
+    names: Sequence[str],
+    every: bool,
+    no_stream: bool,
+    no_trunc: bool,
+    form: str,
+    labels: Sequence[str] = (),
+) -> None:
+    """Print the usage of the named containers, or else of those that have the ``labels``."""
     form = form or preference("statsFormat")
-    now = _samples(client, names, every)
+    now = _samples(client, names, every, labels)
     while True:
         time.sleep(SAMPLE_S)
-        before, now = now, _samples(client, names, every)
+        before, now = now, _samples(client, names, every, labels)
         rows = [usage_row(before.get(name, sample), sample, no_trunc) for name, sample in now.items()]
         cli.echo("" if no_stream else CLEAR_SCREEN, nl=False, raw=True)
         cli.echo(format_rows(rows, form, COLUMNS), nl=False)
@@ -53,13 +67,14 @@ def stats(
             return
 
 
-def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Stats]:
+def _samples(client: Client, names: Sequence[str], every: bool, labels: Sequence[str]) -> dict[str, Stats]:
     if names:
         selected = [
             (info["Id"], info["Name"][1:]) for info in (client.inspect_container(path_of(name)) for name in names)
         ]
     else:
-        selected = [(container["Id"], name_of(container)) for container in client.list_containers(all=every)]
+        listed = client.list_containers(all=every, filters={"label": labels} if labels else None)
+        selected = [(container["Id"], name_of(container)) for container in listed]
     samples: dict[str, Stats] = {}
     for id_, name in selected:
         try:

@@ -81,12 +81,8 @@ BUILD: dict[str, str] = {
 }
 """Hints for the Docker flags that ``ctl image build`` does not support."""
 COMPOSE_COMMANDS: dict[str, str] = {
-    **{
-        name: f"ctl container {name}" for name in ("attach", "commit", "cp", "events", "export", "stats", "top", "wait")
-    },
+    **{name: f"ctl container {name}" for name in ("commit", "export")},
     "bridge": "ctl compose convert",
-    "images": "ctl compose config --images",
-    "volumes": "ctl container volume ls",
 }
 """Maps each unsupported ``docker compose`` command to the closest ctl command."""
 _PROJECT_FLAGS = (

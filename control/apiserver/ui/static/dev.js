@@ -18,7 +18,7 @@ export function drawProjects(projects, filter) {
 
 function block(project, filter) {
   const where = project.isOnEngine ? "on the Compose engine" : `on pods in namespace ${project.namespace}`;
-  const place = el("p", { class: "place", title: project.runsOnReason || null }, [project.directory, where].filter(Boolean).join(", "));
+  const place = el("p", { class: "place" }, [project.directory, where].filter(Boolean).join(", "));
   const head = el("div", {}, el("h3", {}, el("a", { href: linkToProject(project) }, project.name)), place, project.error && errorText(project.error));
   const rows = project.services.filter(({ name, health }) => filter.matches(`${name} ${project.name}`.toLowerCase(), health)).map((service) => row(project, service));
   return el("article", { "data-key": project.uid }, head, el("ul", {}, rows));

@@ -29,7 +29,6 @@ export function readProject({ metadata, data }) {
     directory: text(status.directory),
     error: text(status.error),
     isOnEngine: status.runsOn === "engine",
-    runsOnReason: text(status.runsOnReason),
     canRebuild: status.canRebuild === true,
     services: list(status.services).filter(Boolean).map(readService),
   };
