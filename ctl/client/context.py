@@ -156,7 +156,9 @@ class Context(GlobalFlags):
     @property
     def _run(self) -> str:
         """The cluster's socket directory, computed without the slow import of pathlib."""
-        directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
+        directory = os.fspath(vars(self).get("state_dir") or DEFAULT_STATE_DIR)
+        if not directory.startswith("/") or directory != os.path.normpath(directory):
+            directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
         return RUN_DIR if directory == DEFAULT_STATE_DIR else f"{directory}/run"
 
     @property

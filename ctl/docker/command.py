@@ -1,7 +1,7 @@
 """Helpers for Docker's commands: shared options, connecting to the engine, and printing errors and documents."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.client.engine.api import connect
 from knarr.ctl.client.engine.errors import DaemonError
@@ -9,6 +9,7 @@ from knarr.ctl.lib.errors import CtlError, Failure, explain
 from knarr.ctl.lib.parsing import cli
 lazy from knarr.ctl.lib.printing.docker_structs import format_documents, render_document
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 

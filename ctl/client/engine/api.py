@@ -1,12 +1,13 @@
 """A blocking client of the Docker Engine API.
 
-It does not use ``http.client``, which takes longer to load than most requests take. Each request has a connection of
-its own, so threads and signal handlers may share a client.
+It avoids ``http.client`` and ``socket``, which take longer to load than most requests take. Each request has a
+connection of its own, so threads and signal handlers may share a client.
 """
 
+import _socket
 import json
 import os
-import socket
+lazy import socket
 lazy from urllib.parse import urlsplit
 
 from knarr.ctl.client.engine.errors import DaemonError
@@ -192,7 +193,7 @@ class Client:
             raise
         return response
 
-    def _connect(self) -> socket.socket:
+    def _connect(self) -> _socket.socket:
         try:
             return open_connection(self.path)
         except OSError as err:
@@ -201,12 +202,12 @@ class Client:
             ) from err
 
 
-def open_connection(address: str) -> socket.socket:
+def open_connection(address: str) -> _socket.socket:
     """Connect to the path of a Unix socket, or to ``tcp://HOST[:PORT]``. Raises OSError, ValueError."""
     if address.startswith("tcp://"):
         url = urlsplit(address)
         return socket.create_connection((url.hostname or "localhost", url.port or 2375))
-    connection = socket.socket(socket.AF_UNIX)
+    connection = _socket.socket(_socket.AF_UNIX)
     try:
         connection.connect(address)
     except OSError:
@@ -218,9 +219,9 @@ def open_connection(address: str) -> socket.socket:
 class Response:
     """An HTTP response. The connection is closed when the body has been read, or when a ``with`` block exits."""
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: _socket.socket) -> None:
         self.socket = connection
-        self._file = connection.makefile("rb")
+        self._file = open(connection.fileno(), "rb", closefd=False)  # noqa: SIM115
         self.status = 0
         self.headers: dict[str, str] = {}
         """The response headers, with lowercase names."""

@@ -2,13 +2,14 @@
 
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.lib.printing.docker_format import LabelText
 from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.lib.printing.go_format import quote
 from knarr.formats.units import human_size
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary, Port
 

@@ -1,12 +1,12 @@
 """Connects ctl's streams, terminal and signals to a container, or to a process that is executed in one."""
 
+import _socket
 import os
 import signal
-import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.ctl.client.engine.api import Client, Response, path_of
 from knarr.ctl.client.engine.errors import DaemonError
@@ -17,6 +17,7 @@ from knarr.ctl.lib.parsing import cli
 lazy from knarr.containers import single_id
 lazy from knarr.containers.single_id import SECURITY_OPTION
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Exit
 
@@ -220,7 +221,7 @@ def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty:
     return tail
 
 
-def _send_input(connection: socket.socket, keys: bytes, detached: threading.Event) -> None:
+def _send_input(connection: _socket.socket, keys: bytes, detached: threading.Event) -> None:
     """Forward stdin to the connection until EOF, and set ``detached`` if the user types the detach keys."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # the main thread handles them
     typed = b""
@@ -231,7 +232,7 @@ def _send_input(connection: socket.socket, keys: bytes, detached: threading.Even
                 detached.set()
             connection.sendall(data)
     with suppress(OSError):
-        connection.shutdown(socket.SHUT_WR)
+        connection.shutdown(_socket.SHUT_WR)
 
 
 class _Forwarder:

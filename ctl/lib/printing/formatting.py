@@ -4,7 +4,7 @@ import json
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 lazy import yaml
 lazy from google.protobuf.json_format import MessageToDict
@@ -16,6 +16,7 @@ from knarr.ctl.lib.printing.table import render as render_table
 from knarr.formats.units import human_duration
 lazy from knarr.ctl.lib.printing.go_template import render
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
