@@ -34,7 +34,7 @@ def run(monkeypatch, tmp_path):
         _, context, values = parser.read(*arguments)
         return SimpleNamespace(run=lambda *_, **__: (context, values)), context, values
 
-    monkeypatch.setattr(main, "read", read)
+    monkeypatch.setattr("knarr.ctl.lib.parsing.program.read", read)
     monkeypatch.setattr(cli.Parameter, "is_required", False)
     monkeypatch.setattr("signal.signal", lambda *_: None)
     monkeypatch.setattr("knarr.ctl.main.state_dir_of", tmp_path.joinpath)
