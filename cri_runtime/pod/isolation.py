@@ -51,6 +51,8 @@ class Isolation(Protocol):
     """Whether containers can get AppArmor profiles, provided that the kernel has AppArmor."""
     runs_hooks: bool
     """Whether the hooks of CDI specs can run. They expect the container's root to be mounted."""
+    has_bridges: bool
+    """Whether networks are devices of the kernel, so that programs of the node can reach their addresses."""
     user_namespace_refusal: str
     """The reason why pods cannot have user namespaces, or "" if the isolation allows them."""
     emulated_controllers: tuple[str, ...]
@@ -126,7 +128,7 @@ class Isolation(Protocol):
 class _Namespaces:
     name = "namespaces"
     zygote = _RUNTIME / "shim"
-    shows_running_root = has_apparmor = runs_hooks = True
+    shows_running_root = has_apparmor = runs_hooks = has_bridges = True
     user_namespace_refusal = ""
     emulated_controllers: tuple[str, ...] = ()
     is_permitted = staticmethod(may_isolate)
@@ -192,7 +194,7 @@ class _Namespaces:
 class _Ptrace:
     name = "ptrace"
     zygote = _RUNTIME / "ptrace_isolation"
-    shows_running_root = has_apparmor = runs_hooks = False
+    shows_running_root = has_apparmor = runs_hooks = has_bridges = False
     user_namespace_refusal = NEEDS_NAMESPACES.format("a pod with its own users")
     emulated_controllers: tuple[str, ...] = ("pids",)
     check_container = staticmethod(ptrace_limits.check_container)

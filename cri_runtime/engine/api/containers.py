@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 from aiohttp import web
 
 from knarr.cri_runtime.engine import events
-from knarr.cri_runtime.engine.api import versions
+from knarr.cri_runtime.engine.api import gateways, versions
 from knarr.cri_runtime.engine.api.httputils import (
     JSON_LINES,
     JsonLinesResponse,
@@ -31,7 +31,7 @@ from knarr.cri_runtime.engine.model import settings, views
 from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
-from knarr.cri_runtime.engine.model.response_types import JsonObject, ListEntry
+from knarr.cri_runtime.engine.model.response_types import JsonObject, ListEntry, NetworkSettings
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.cri_runtime.engine.networks.ports import wait_until_forwarded
 from knarr.cri_runtime.engine.second_copies import second_copy_warnings
@@ -85,7 +85,7 @@ async def list_containers(request: web.Request) -> web.Response:
         container for container in engine.containers.all() if is_all or container.is_running or container.is_restarting
     ]
     rows = [
-        (container, views.to_list_entry(container, engine.networks.settings(container))) for container in containers
+        (container, views.to_list_entry(container, _network_settings(request, container))) for container in containers
     ]
     rows = [pair for pair in rows if views.matches_filters(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
@@ -137,6 +137,14 @@ async def sizes(engine: Engine, container: Container) -> dict[str, int]:
     return {"SizeRw": layer_bytes, "SizeRootFs": layer_bytes + image}
 
 
+def _network_settings(request: web.Request, container: Container) -> NetworkSettings:
+    settings = engine_of(request).networks.settings(container)
+    if gateways.needs_localhost(request):
+        for endpoint in settings["Networks"].values():
+            endpoint["Gateway"] = endpoint["Gateway"] and gateways.LOCALHOST
+    return settings
+
+
 @routes.get("/containers/{name}/json")
 async def inspect(request: web.Request) -> web.Response:
     engine = engine_of(request)
@@ -145,7 +153,7 @@ async def inspect(request: web.Request) -> web.Response:
     with suppress(CallFailed):  # the CRI container is being replaced
         layout = await engine.runtime.layout(container.cri_id)
     document = views.to_inspect_response(
-        container, layout, engine.networks.settings(container), engine.streams.execs.ids_in(container)
+        container, layout, _network_settings(request, container), engine.streams.execs.ids_in(container)
     )
     if version_of(request) >= versions.DOCKER_29:
         document = versions.container(document)

@@ -2,12 +2,11 @@
 
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from pathlib import Path
 
 from aiohttp import web
 
 from knarr.concurrency.tasks import shielded
-from knarr.cri_runtime.engine.api import versions
+from knarr.cri_runtime.engine.api import gateways, versions
 from knarr.cri_runtime.engine.api.httputils import (
     body_of,
     container_of,
@@ -26,12 +25,10 @@ from knarr.cri_runtime.engine.networks import endpoints
 from knarr.cri_runtime.engine.networks.definition import BRIDGE, Network, unsupported_settings
 from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.formats.rfc3339 import docker_time
-from knarr.linux import host_access
 
 routes = web.RouteTableDef()
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
-CONTAINER_MARKER = Path("/.dockerenv")
 """The file that Testcontainers checks to detect whether it is running inside a container."""
 
 
@@ -55,7 +52,7 @@ async def list_networks(request: web.Request) -> web.Response:
         and is_dangling in (None, networks.is_dangling(network))
     ]
     return json_response(
-        [_document(network, networks if version_of(request) < (1, 28) else None) for network in selected]
+        [_document(request, network, networks if version_of(request) < (1, 28) else None) for network in selected]
     )
 
 
@@ -89,7 +86,7 @@ async def inspect(request: web.Request) -> web.Response:
     if request.query.get("scope", "") not in ("", "local"):
         raise NotFound(f"network {name} not found")
     network = networks.catalog.find(name)
-    document = _document(network, networks)
+    document = _document(request, network, networks)
     if version_of(request) >= versions.DOCKER_29:
         document["Status"] = {"IPAM": {"Subnets": _subnet_statuses(network, networks)}}
     return json_response(document)
@@ -147,22 +144,17 @@ def _subnet_statuses(network: Network, networks: Networks) -> JsonObject:
     return statuses
 
 
-def _visible_pools(network: Network) -> list[JsonObject]:
-    """Return a network's subnets and their gateways, as the API reports them.
-
-    As an exception, a rootless engine that runs inside a container omits the gateway of the network "bridge". This is a
-    workaround for Testcontainers for Rust. Inside a container, that library connects to published ports at the reported
-    gateway, and it has no setting to change this. Clients cannot reach a rootless engine's gateway. If the gateway is
-    omitted, the library connects to localhost instead.
-    """
-    hides_gateway = network.name == BRIDGE and CONTAINER_MARKER.exists() and host_access.is_forwarded()
-    return [
-        {name: value for name, value in pool.items() if not (hides_gateway and name == "Gateway")}
-        for pool in network.pools
-    ]
+def _visible_pools(request: web.Request, network: Network) -> list[JsonObject]:
+    """Return a network's subnets and their gateways, as the API reports them. See ``gateways.py`` for the exception."""
+    if network.name != BRIDGE or not gateways.is_misleading():
+        return [*network.pools]
+    if gateways.needs_localhost(request):
+        return [pool | {"Gateway": gateways.LOCALHOST} for pool in network.pools]
+    # Testcontainers for Rust does not identify itself. Without a gateway, it connects to localhost.
+    return [{name: value for name, value in pool.items() if name != "Gateway"} for pool in network.pools]
 
 
-def _document(network: Network, networks: Networks | None) -> JsonObject:
+def _document(request: web.Request, network: Network, networks: Networks | None) -> JsonObject:
     """Return Docker's Network object. It includes the containers if ``networks`` is set."""
     containers = {}
     members = networks.members(network) if networks else ()
@@ -187,7 +179,11 @@ def _document(network: Network, networks: Networks | None) -> JsonObject:
         "Driver": network.driver,
         "EnableIPv4": True,
         "EnableIPv6": len(network.pools) > 1,
-        "IPAM": {"Driver": "default", "Options": network.ipam_options, "Config": _visible_pools(network) or None},
+        "IPAM": {
+            "Driver": "default",
+            "Options": network.ipam_options,
+            "Config": _visible_pools(request, network) or None,
+        },
         "Internal": network.is_internal,
         "Attachable": network.is_attachable,
         "Ingress": False,
