@@ -44,8 +44,9 @@ def test_the_demo_runs_pods_where_namespaces_are_denied(state_dir):
 def test_the_doctor_reports_what_only_namespaces_need_as_notes(state_dir):
     result = ctl([*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES], state_dir, "doctor")
     assert result.returncode == 0 and re.search("note +place-rights +this matters only for namespaces", result.stdout)
-    assert "place-rights: start the container with" in result.stdout
-    assert ctl([*new_host(IN_CONTAINER), *WITHOUT_ISOLATION], state_dir, "doctor").returncode == 1
+    assert not re.search("cannot start|--privileged|sudo", result.stdout)
+    result = ctl([*new_host(IN_CONTAINER), *WITHOUT_ISOLATION], state_dir, "doctor")
+    assert result.returncode == 1 and "place-rights: start the container with" in result.stdout
 
 
 def test_dev_runs_a_compose_project_where_namespaces_are_denied(state_dir):

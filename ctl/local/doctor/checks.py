@@ -77,6 +77,20 @@ def _only_for_namespaces(check: Check) -> Check:
     return check._replace(run=run)
 
 
+def _within_reach(check: Check) -> Check:
+    """Wrap ``check`` so that it asks for more privileges only if the user can get them, or cannot do without them."""
+
+    def run(facts: Facts) -> Iterator[Finding]:
+        for finding in check.run(facts):
+            asks = any(word in finding.remedy for word in ("sudo ", "--privileged"))
+            if asks and finding.level < Level.ERROR and not facts.may_administer:
+                yield finding._replace(remedy="ask the host's administrator" if finding.level is Level.WARNING else "")
+            else:
+                yield finding
+
+    return check._replace(run=run)
+
+
 CHECKS = (
     _check("place-kind", "host_platform.kind", is_quick=True),
     _check("place-rights", "host_platform.privileges"),
@@ -160,5 +174,7 @@ OF_NAMESPACES = (
 )
 """The checks of what namespaces need. ``ctl up`` skips them for a node that isolates its pods with ptrace."""
 
-REPORTED = tuple(_only_for_namespaces(check) if check.name in OF_NAMESPACES else check for check in CHECKS)
+REPORTED = tuple(
+    _within_reach(_only_for_namespaces(check) if check.name in OF_NAMESPACES else check) for check in CHECKS
+)
 """The checks as ``ctl doctor`` runs them."""

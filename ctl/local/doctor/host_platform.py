@@ -41,7 +41,9 @@ def privileges(facts: Facts) -> Iterator[Finding]:
         yield ok("namespaces, mounts and networks can be created")
         return
     step, reason = facts.refusal
-    message = f"pods cannot start because knarr is not permitted to {step} ({reason})"
+    message = f"knarr is not permitted to {step} ({reason})"
+    if facts.pod_isolation.needs_privileges:
+        message = f"pods cannot start because {message}"
     if GVISOR in facts.places:
         yield error(message, GVISOR_REMEDY)
     elif (

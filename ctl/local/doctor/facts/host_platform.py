@@ -1,6 +1,7 @@
 """Facts about the platform that the cluster runs on, such as a container, and about the user's privileges there."""
 
 import errno
+import grp
 import json
 import os
 import subprocess
@@ -78,6 +79,14 @@ class Platform(Kernel):
     def pod_isolation(self) -> Isolation:
         """The isolation that the cluster's pods have, or would get."""
         return isolation.pod_isolation(self.layout)
+
+    @cached_property
+    def may_administer(self) -> bool:
+        """Whether the user is likely to control the host, which someone in a container or sandbox does not."""
+        if CONTAINER in self.places or GVISOR in self.places:
+            return False
+        groups = {group.gr_name for group in grp.getgrall() if group.gr_gid in os.getgroups()}
+        return not self.user or not groups.isdisjoint(("sudo", "wheel", "admin"))
 
     @cached_property
     def ptrace_refusal(self) -> str:

@@ -589,6 +589,17 @@ def test_what_only_namespaces_need_is_a_note_with_its_remedy_if_pods_use_ptrace(
     assert found.level is level and "another disk" in found.remedy
 
 
+@pytest.mark.parametrize(
+    ("may_administer", "isolation", "is_advised"),
+    [(False, WITH_PTRACE, False), (True, WITH_PTRACE, True), (False, WITHOUT_PTRACE, True)],
+)
+def test_privileges_are_advised_to_those_who_can_have_them_or_need_them(may_administer, isolation, is_advised) -> None:
+    (check,) = (check for check in REPORTED if check.name == "place-rights")
+    refused = REFUSED | {"places": [CONTAINER], "blocking_sysctls": []}
+    (found,) = check.run(facts_with(**refused, pod_isolation=isolation, may_administer=may_administer))
+    assert ("--privileged" in found.remedy, "cannot start" in found.text) == (is_advised, isolation is WITHOUT_PTRACE)
+
+
 def test_a_terminal_shows_the_gpus_and_what_their_driver_lacks() -> None:
     def shown(host: HostGpus) -> str:
         return report.as_list(run_checks([Check("gpu", gpus.devices)], facts_with(gpus=host)), is_verbose=False)
