@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 SECTIONS = {
     "Start": {
+        "setup": ("knarr.ctl.setup.command:setup", "Provide docker, kubectl, kind and minikube for your scripts"),
         "up": ("knarr.ctl.admin.up:up", "Start the cluster, or any of its components that are stopped"),
         "ui": ("knarr.ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
         "why": ("knarr.ctl.insight.why:why", "Explain the state of an object, or why a request is denied"),
@@ -101,7 +102,7 @@ eight times slower.
 HOST_COMMANDS = {
     "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
     "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
-    "envtest", "test-cluster", "pytest-path", "trust", "kind", "clusters",
+    "envtest", "test-cluster", "pytest-path", "trust", "kind", "clusters", "setup",
 }
 # fmt: on
 """The commands that act on this host, regardless of the selected kubeconfig context."""
@@ -121,8 +122,8 @@ QUIET_COMMANDS = (PORTABLE_HOST_COMMANDS - {"store"}) | {"__complete", "help", "
 """The commands that do not depend on the local cluster, and so print no warnings about it."""
 # fmt: off
 EAGER_COMMANDS = {
-    "dev", "intercept", "ui", "demo", "lab", "test-cluster", "test-fault", "port-forward",
-    "up", "down", "status", "join", "leave", "upgrade", "recover", "backup", "enter", "kind", "config",
+    "dev", "intercept", "ui", "demo", "lab", "test-cluster", "test-fault", "port-forward", "proxy",
+    "up", "down", "status", "join", "leave", "upgrade", "recover", "backup", "enter", "kind", "config", "setup",
 }
 # fmt: on
 """The commands whose plain imports are not made lazy, because a module could be gone or unreadable when they need it.
@@ -207,6 +208,7 @@ PROGRAMS = {
     "docker-compose": "knarr.ctl.docker.program:DOCKER_COMPOSE",
     "kubectl": "knarr.ctl.kubectl.program:KUBECTL",
     "kind": "knarr.ctl.kind.program:KIND",
+    "minikube": "knarr.ctl.minikube.program:MINIKUBE",
 }
 """The programs that ctl can stand in for, under their own names."""
 
@@ -246,7 +248,7 @@ def main(name: str = "ctl") -> None:
     words = _utf8_arguments()
     imports.fail_after_upgrade()
     __import__("knarr.formats.limits")  # it raises the recursion limit, which a lazy import could do too late
-    if not _is_eager(words if name == "ctl" else [name, *words]):
+    if name not in ("kind", "minikube") and not _is_eager(words):  # those two enter namespaces
         imports.make_all_lazy()
     if name != "ctl":
         os._exit(exit_code_of(words, program=load(PROGRAMS[name])))

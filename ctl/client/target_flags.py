@@ -40,7 +40,7 @@ RUNTIME_GROUPS = ("compose", "container", "cri", "image")
 READ_BY: Mapping[str, Sequence[str]] = {
     **dict.fromkeys(("down", "leave", "recover", "upgrade", "backup", "trust", "lab", "demo", "enter"), LOCAL),
     **dict.fromkeys(("status", "doctor", "env", "metrics", "clusters", "test-cluster", "envtest"), LOCAL),
-    **dict.fromkeys(("example", "kustomize", "completion", "options", "pytest-path"), LOCAL),
+    **dict.fromkeys(("example", "kustomize", "completion", "options", "pytest-path", "setup"), LOCAL),
     **dict.fromkeys(("up", "join", *RUNTIME_GROUPS), RUNTIME),
     **dict.fromkeys(("store", "backup create"), STORE),
     **dict.fromkeys(("dev", "url"), (*API, "--runtime-endpoint")),
@@ -50,9 +50,10 @@ READ_BY: Mapping[str, Sequence[str]] = {
 """Maps commands to the global flags that they honor. Unlisted commands honor the API server flags."""
 
 READING = {
-    "": "get describe logs diff events explain wait why tree trace history top url auth port-forward cluster-info "
+    "": "get describe logs diff events explain wait why tree trace history top url proxy port-forward cluster-info "
     "api-resources api-versions version plugin learn status clusters doctor env metrics example kustomize completion "
     "options help envtest pytest-path __complete",
+    "auth": "can-i whoami",
     "apply": "view-last-applied",
     "rollout": "status history",
     "config": "view current-context get-contexts get-clusters get-users",
@@ -72,7 +73,7 @@ READING = {
 }
 """The commands that change nothing, keyed by their parent group."""
 HARMLESS = {
-    "": "up upgrade create run expose autoscale ui config trust demo test-cluster",
+    "": "up upgrade create run expose autoscale ui config trust demo test-cluster setup",
     "backup": "create",
     "token": "create",
     "compose": "build pull",

@@ -14,8 +14,15 @@ from typing import Self
 from knarr.containers.leniencies import PortabilityWarning
 from knarr.ctl.client.context import RUNTIME_CHOICES
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.real_programs import NAMES, supply_missing
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.testkit.environment import DOCKER_VARIABLES, cache_bytes_max, docker_variables, user_state_dir
+from knarr.ctl.testkit.environment import (
+    DOCKER_VARIABLES,
+    cache_bytes_max,
+    docker_variables,
+    path_variable,
+    user_state_dir,
+)
 from knarr.ctl.testkit.keeper import CHECKED, POLL_S, PREFIX, WARNINGS, Keeper
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
@@ -120,6 +127,7 @@ class TemporaryCluster:
             if is_about_host:
                 raise CtlError(f"{err}\n{WITHOUT_CONTAINERS}") from None
             raise
+        supply_missing(self._keeper.directory / "bin", self.env, NAMES if self.containers else ["kubectl"])
         for warning in (self._keeper.directory / WARNINGS).read_text().splitlines():
             warnings.warn(warning, stacklevel=2)
 
@@ -183,7 +191,7 @@ class TemporaryCluster:
         variables |= {"KNARR_KUBECONFIG": "no", "USE_EXISTING_CLUSTER": "true"}  # the latter is envtest's
         if self.containers:
             variables |= docker_variables(Layout(self.state_dir).engine_socket, self._keeper.directory)
-        return variables
+        return variables | path_variable(self._keeper.directory)
 
     @contextmanager
     def namespace(self, prefix: str = "test") -> Iterator[Namespace]:

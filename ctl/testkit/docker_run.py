@@ -4,8 +4,6 @@ This is the side of the process that runs the tests. Every such run imports it, 
 """
 
 import os
-import shlex
-import shutil
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -14,10 +12,17 @@ from typing import Self
 from knarr.containers.engine_ping import PING
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.real_programs import supply_missing
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.testkit.environment import USER_STATE_VARIABLE, cache_bytes_max, docker_variables, user_state_dir
+from knarr.ctl.testkit.environment import (
+    USER_STATE_VARIABLE,
+    cache_bytes_max,
+    docker_variables,
+    path_variable,
+    user_state_dir,
+)
 from knarr.ctl.testkit.keeper import SOCKET, WARNINGS, Keeper
-from knarr.installation import installed, portable
+from knarr.installation import portable
 lazy from knarr.containers.exit_records import read_exits
 
 KILL_TIMEOUT_S = 30.0
@@ -46,7 +51,7 @@ class DockerRun:
         run = cls(Keeper.temporary())
         try:
             run._keeper.serve_docker(user_state_dir())
-            run._write_programs()
+            supply_missing(run.directory / "bin", run.env)
         except OSError as err:
             run.close()
             raise CtlError(f"cannot provide Docker's API in {run.directory}: {err}; check TMPDIR") from err
@@ -93,23 +98,7 @@ class DockerRun:
         variables["KNARR_STATE_DIR"] = variables[defaults.TEST_ENGINE_VARIABLE] = str(self._keeper.state_dir)
         variables[USER_STATE_VARIABLE] = str(user_state_dir())
         variables["PYTEST_CURRENT_TEST"] = None  # if a test has started this run, that was another run's test
-        if (self.directory / "bin").exists():
-            variables["PATH"] = os.pathsep.join([str(self.directory / "bin"), *os.get_exec_path()])
-        return variables
-
-    def _write_programs(self) -> None:
-        """Provide ``docker`` and ``docker-compose`` commands that call ctl, if the user has no real ones."""
-        if not _is_missing("docker"):
-            return
-        (self.directory / "bin").mkdir()
-        command = shlex.join(
-            [installed.python, "-P", "-m", "knarr.ctl.testkit.docker_cli", str(self._keeper.state_dir)]
-        )
-        for name, words in (("docker", command), ("docker-compose", f"{command} compose")):
-            if _is_missing(name):
-                script = self.directory / "bin" / name
-                script.write_bytes(os.fsencode(f'#!/bin/sh\nexec {words} "$@"\n'))
-                script.chmod(0o755)
+        return variables | path_variable(self.directory)
 
     def warnings(self) -> list[str]:
         """Return what went wrong when the engine started."""
@@ -141,14 +130,3 @@ def _kill_containers(engine: Path) -> bool:
         connection.connect(str(engine))
         connection.sendall(b"POST /knarr/shutdown?t=0 HTTP/1.0\r\n\r\n")
         return connection.recv(1024).split()[1:2] == [b"200"]
-
-
-def _is_missing(program: str) -> bool:
-    """Return whether a program is missing, or calls Podman or another run's ctl, which have other engines."""
-    if (path := shutil.which(program)) is None:
-        return True
-    with suppress(OSError), Path(path).open("rb") as file:
-        head = file.read(1024)
-        is_alias = head.startswith(b"#!") and (b"podman" in head or b"testkit.docker_cli" in head)
-        return is_alias or Path(path).resolve().name.startswith("podman")
-    return False

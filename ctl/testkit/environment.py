@@ -60,6 +60,13 @@ def docker_variables(socket: Path, directory: Path) -> dict[str, str | None]:
     }
 
 
+def path_variable(directory: Path) -> dict[str, str | None]:
+    """Return a PATH with the commands that a run supplies, if there are any. ``directory`` is its temporary one."""
+    programs = str(directory / "bin")
+    others = [entry for entry in os.get_exec_path() if entry != programs]
+    return {"PATH": os.pathsep.join([programs, *others])} if Path(programs).exists() else {}
+
+
 def selects_other_daemon() -> bool:
     """Return whether the user's ~/.testcontainers.properties has settings that take precedence over DOCKER_HOST."""
     with suppress(OSError, RuntimeError):  # there is no such file, or no home directory

@@ -11,12 +11,9 @@ from functools import cache
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.parsing.cluster_hints import HELM_HINT
 from knarr.processes.child import ChildGroup
 
-INSTALL_HINT = (
-    "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
-    "and put it on your PATH"
-)
 OLDEST = (3, 13)
 """The oldest supported Helm version, which introduced ``--dry-run=server`` and ``--labels``."""
 TIMEOUT_S = 120
@@ -32,7 +29,7 @@ class Helm:
 
     def __init__(self, args: Sequence[str], kubeconfig: Path) -> None:
         if not shutil.which("helm"):
-            raise HelmError(f"helm was not found: {INSTALL_HINT}")
+            raise HelmError(f"helm was not found: {HELM_HINT}")
         # HELM_DRIVER could move the revisions out of the Secrets in which history.py reads and repairs them.
         ignored = ("HELM_KUBE", "HELM_DRIVER", "HELM_DEBUG")
         environment = {name: value for name, value in os.environ.items() if not name.startswith(ignored)}
@@ -49,7 +46,7 @@ class Helm:
                     stderr=self._stderr,
                 )
             except OSError as err:
-                raise HelmError(f"cannot run helm ({err.strerror}): {INSTALL_HINT}") from err
+                raise HelmError(f"cannot run helm ({err.strerror}): {HELM_HINT}") from err
             stack.callback(group.close, GRACE_S)
             self._process = group.leader
             self._cleanup = stack.pop_all()
@@ -94,5 +91,5 @@ def _version_of(program: str | None) -> tuple[int, int]:
     text = run_helm(["version", "--short"], Path(os.devnull)).strip()
     match = re.search(r"(\d+)\.(\d+)", text)
     if not match or (version := (int(match[1]), int(match[2]))) < OLDEST:
-        fail(f"charts need Helm {OLDEST[0]}.{OLDEST[1]} or later, but {program} is {text}: {INSTALL_HINT}")
+        fail(f"charts need Helm {OLDEST[0]}.{OLDEST[1]} or later, but {program} is {text}: {HELM_HINT}")
     return version

@@ -20,10 +20,11 @@ from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.meta import condition_is
 from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client
-from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version, run_helm
+from knarr.ctl.client.helm.program import HelmError, helm_version, run_helm
 from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
+from knarr.ctl.lib.parsing.cluster_hints import HELM_HINT
 from knarr.installation.release import KUBERNETES_MINOR
 from knarr.rpc.blocking_client import run_blocking
 
@@ -106,7 +107,7 @@ def is_auxiliary(document: Document) -> bool:
 def with_name(release: Release) -> Release:
     """Return the release, with the chart's name filled in if it has no name. Raises CtlError."""
     if not shutil.which("helm"):
-        raise ChartError(f"{release.chart} is a Helm chart, which needs helm: {INSTALL_HINT}")
+        raise ChartError(f"{release.chart} is a Helm chart, which needs helm: {HELM_HINT}")
     for file in release.files():
         require_small_file(file)
     if not release.repo and is_chart(Path(release.chart)):

@@ -11,6 +11,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+HELM_HINT = (
+    "install it from https://helm.sh/docs/intro/install/, or with 'conda install -c conda-forge kubernetes-helm', "
+    "and put it on your PATH"
+)
 _START = "'ctl up' starts the cluster"
 _DELETE = "'ctl down' stops the cluster, and 'ctl down --purge' also deletes its data"
 _LIST = "'ctl clusters' lists this host's clusters, and 'ctl config get-contexts' all that kubectl knows"
@@ -42,6 +46,7 @@ COMMANDS: dict[str, str] = {
     "profile": f"{_NAMED}, and --cluster selects it",
     "node": "use 'ctl get nodes'; 'ctl up --nodes N' starts several on this host, and 'ctl join' adds a host",
     "kubectl": "omit this word: ctl has kubectl's commands",
+    "helm": f"knarr does not include helm: {HELM_HINT}",
     "watch": "'ctl dev' redeploys your app when a file changes, and 'ctl get --watch' follows objects",
     "pod": "use 'ctl get pods'; 'ctl run' creates one",
     **dict.fromkeys(("play", "kube"), "'ctl apply -f FILE' runs Kubernetes manifests"),

@@ -1,0 +1,1 @@
+"""``ctl setup``, after which unchanged scripts and libraries find knarr."""
