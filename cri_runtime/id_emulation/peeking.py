@@ -3,15 +3,13 @@
 The emulator calls stat(2) on the path behind the thread's link /proc/PID/root, cwd or fd/N. The kernel would resolve an
 absolute symbolic link on the way from the emulator's own root, but then it finds no file of the container's root file
 system, which has a device number of its own. A result with any other device is therefore discarded.
-
-Changing an owner record sets the file's change time, so a record is cached by that time and the inode number.
 """
 
 import os
 import stat
-import time
 from collections.abc import Callable
 
+from knarr.cri_runtime.syscalls.record_cache import RecordCache, is_settled
 from knarr.linux import owner_records
 from knarr.linux.owner_records import ROOT, XATTR, Record
 
@@ -21,9 +19,6 @@ type Peek = Callable[[bytes, int], tuple[int, ...] | None]
 The result has the file's device, inode number, mode and user ID, and its change time in seconds and nanoseconds.
 """
 
-_SETTLED_S = 2
-"""How old a change time must be, so that the next change gets a later one even if timestamps are coarse."""
-_ENTRIES_MAX = 50_000
 _PAUSE = 8
 """How many calls skip the shortcut after it has led to a volume, where the next calls probably lead too."""
 _OF_ROOT = Record(ROOT)
@@ -34,7 +29,7 @@ class RootRecords:
 
     def __init__(self, device: int) -> None:
         self._device = device
-        self._entries: dict[int, Record] = {}
+        self._entries = RecordCache()
         self._pause = 0
 
     def is_promising(self) -> bool:
@@ -54,7 +49,7 @@ class RootRecords:
             return None
         if uid or not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
             return None
-        key = (seconds << 30 | nanoseconds) << 64 | inode  # takes less memory than a tuple
+        key = (seconds << 30 | nanoseconds) << 64 | inode
         if record := self._entries.get(key):
             return record
         try:
@@ -63,8 +58,6 @@ class RootRecords:
             return None
         if record is None or peek(path, flags) != found:  # the file has just been replaced or changed
             return None
-        if seconds < time.time() - _SETTLED_S:
-            if len(self._entries) >= _ENTRIES_MAX:
-                self._entries.clear()
-            self._entries[key] = record
+        if is_settled(seconds):
+            self._entries.put(key, record)
         return record

@@ -44,6 +44,8 @@ _ARGUMENTS = (14, 13, 12, 7, 9, 8) if IS_X86 else (0, 1, 2, 3, 4, 5)
 _CALL_INSTRUCTION_BYTES = 2 if IS_X86 else 4
 _SVC_INSTRUCTION = 0xD4000001
 _CALL_INSTRUCTION = 0x050F if IS_X86 else _SVC_INSTRUCTION
+_RBX, _LOOP = 5, 0x050F9348
+"""The position of the register rbx on x86-64, and the instructions ``xchg rax, rbx`` and ``syscall``."""
 _ptrace = prepared_syscall("ptrace")
 _Words = ctypes.c_uint64 * _REGISTER_COUNT
 _Vector = ctypes.c_uint64 * 2
@@ -89,6 +91,11 @@ def stack_of(tid: int) -> tuple[int, int]:
         return registers.stack, 8
     architecture, stack = _query(GET_SYSCALL_INFO, tid, "<4xI8xQ")
     return stack, 8 if architecture == ARCHITECTURE else 4
+
+
+def is_in_call(tid: int) -> bool:
+    """Return whether a thread has stopped before its system call has run. Needs Linux 5.3, and raises OSError."""
+    return _query(GET_SYSCALL_INFO, tid, "<B")[0] in (1, 3)
 
 
 def register_set(tid: int, kind: int = _NT_PRSTATUS, size: int = _REGISTERS_BYTES) -> bytes:
@@ -216,15 +223,35 @@ class Registers:
         values[_COUNTER] -= 0 if is_at_instruction else _CALL_INSTRUCTION_BYTES
         self._transfer(_SET, values)
 
-    def plant_instruction(self) -> int:
+    def plant_instruction(self, code: int = _CALL_INSTRUCTION) -> int:
         """Write a system call instruction at the program counter, and return the eight bytes that were there.
 
         To restore the original code, pass the returned value to :meth:`poke`.
         """
         word = ctypes.c_uint64()
         syscall("ptrace", PEEKTEXT, self._tid, self._values[_COUNTER], ctypes.byref(word), subject=self._tid)
-        self.poke(_CALL_INSTRUCTION)
+        self.poke(code)
         return word.value
+
+    def plant_loop(self, number: int) -> int:
+        """Like :meth:`plant_instruction`, for code that saves the last result and then makes the call ``number``.
+
+        If seccomp stops that call, :meth:`replace_call` runs another one, after which the thread arrives at the same
+        stop again. This works only on x86-64, and only in a program that has not run yet.
+        """
+        self._values[_RBX] = number
+        self._transfer(_SET, self._values)
+        return self.plant_instruction(_LOOP)
+
+    @property
+    def saved_result(self) -> int:
+        """The result that the code of :meth:`plant_loop` has saved."""
+        return ctypes.c_int64(self._values[_RBX]).value
+
+    def leave_loop(self) -> None:
+        """Skip the call of :meth:`plant_loop`, and give the thread the registers with which a program starts."""
+        self._values[_RBX] = 0
+        self.skip_call(0)
 
     def poke(self, word: int) -> None:
         """Overwrite the eight bytes at the program counter."""

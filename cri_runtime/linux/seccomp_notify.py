@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux.process import install_filter
 
-_NEW_LISTENER, _WAIT_KILLABLE = 8, 32
+NEW_LISTENER, _WAIT_KILLABLE = 8, 32
 _RECV, _SEND, _ADDFD = 0xC0502100, 0xC0182101, 0x40182103
 _SET_FLAGS, _SYNC_WAKE_UP = 0x40082104, 1
 _SAMPLE_CALLS, _TURNS_IN_PARALLEL = 256, 16
@@ -28,11 +28,11 @@ def install_listener(program: bytes, must_wait: bool = False) -> int:
     """
     try:
         # _WAIT_KILLABLE (Linux 5.19) keeps signals from interrupting a system call that the listener has received.
-        return install_filter(program, _NEW_LISTENER | _WAIT_KILLABLE)
+        return install_filter(program, NEW_LISTENER | _WAIT_KILLABLE)
     except OSError as err:
         if must_wait or err.errno != errno.EINVAL:
             raise
-        return install_filter(program, _NEW_LISTENER)
+        return install_filter(program, NEW_LISTENER)
 
 
 class Listener:

@@ -4,7 +4,7 @@ The cache holds directories, and the entries of directories that exist only in t
 is copied to the writable layer. It is also cleared when a directory or a symbolic link is moved or removed, or gets
 other permissions.
 
-Only the container's tracer and ``staging.py`` change that file system. Volumes and bind mounts are never cached.
+Only the container's tracer and ``staging.py`` change that file system. ``routes.py`` has the rule for other mounts.
 """
 
 import os
@@ -30,15 +30,15 @@ class DirectoryCache[T]:
         self._entries: dict[Hashable, T] = {}
         self.clear = self._entries.clear
 
-    def get(self, key: Hashable) -> T | None:
-        """Return a remembered file. In the writable layer, its size, times and number of links may be out of date."""
+    def current(self) -> dict[Hashable, T]:
+        """Return the remembered files. In the writable layer, their sizes, times and links may be out of date."""
         if self._fd >= 0 and (changes := os.lseek(self._fd, 0, os.SEEK_END)) != self._changes:
             self._changes = changes
             self.clear()
-        return self._entries.get(key)
+        return self._entries
 
     def put(self, key: Hashable, file: T) -> None:
-        """Remember a file that has been looked up after :meth:`get` had missed it."""
+        """Remember a file that has been looked up after :meth:`current` had lacked it."""
         if len(self._entries) > _ENTRIES_MAX:
             self.clear()
         if self._fd >= 0:

@@ -9,6 +9,7 @@ import socket
 
 from knarr.cri_runtime.linux import bpf
 from knarr.cri_runtime.linux.bpf import Profile, Rule
+from knarr.cri_runtime.linux.seccomp_notify import NEW_LISTENER
 from knarr.cri_runtime.linux.seccomp_profiles import DENY
 from knarr.cri_runtime.syscalls import table
 from knarr.cri_runtime.syscalls.filters import equals, rules_for
@@ -34,6 +35,7 @@ def program(machine: str) -> bytes:
         *rules_for(table.WITH_PTRACE, bpf.TRACE),
         *_SOCKETS,
         Rule(("fallocate",), bpf.TRACE),  # a tracer of 0.10 has no handler, and lets the call run
+        Rule(("seccomp",), bpf.TRACE, (equals(1, NEW_LISTENER, NEW_LISTENER),)),
         Rule(("ioctl",), DENY, (equals(1, TIOCSTI),)),
         Rule((*table.HARMLESS.split(), *otherwise_harmless)),
     )

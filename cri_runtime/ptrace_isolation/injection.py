@@ -4,7 +4,7 @@ import errno
 import os
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from knarr.cri_runtime.linux import ptrace
@@ -18,6 +18,8 @@ from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.cri_runtime.syscalls.tracer import OPTIONS, Tracer
 
 NUMBERS = numbers_of(ptrace.MACHINE)
+_EXECVE = NUMBERS["execve"]
+_NAMES = {number: name for name, number in NUMBERS.items()}
 _NOTIFIED = fast_calls.NUMBERS if ptrace.IS_X86 else frozenset()
 
 type _Call = tuple[int, list[int]]
@@ -27,13 +29,15 @@ type _Call = tuple[int, list[int]]
 class _Operation:
     """The state of a handler that is injecting system calls into a thread, including the thread's saved registers."""
 
-    __slots__ = ("instruction", "is_inside", "mask", "number", "registers", "steps")
+    __slots__ = ("instruction", "is_inside", "is_looping", "mask", "number", "registers", "steps")
 
     def __init__(self, steps: Steps, registers: ptrace.Registers, is_inside: bool = True) -> None:
         self.steps = steps
         self.registers = registers
         self.is_inside = is_inside
         """Whether the thread's next stop is at the end of a call, instead of at the start."""
+        self.is_looping = False
+        """Whether the thread runs the code of ``Registers.plant_loop``, which needs one stop for a call, not two."""
         self.number: int | None = None
         """The number of the injected call that the thread is about to make, unless that is the handler's first call."""
         self.mask: int | None = None
@@ -43,11 +47,13 @@ class _Operation:
 
     def inject(self, tid: int, call: _Call) -> None:
         """Make the thread, which is between two system calls, execute ``call`` when it resumes."""
+        if self.is_looping:
+            return self.registers.replace_call(*call)
         self.is_inside = False
         self.number, args = call
         if self.mask is None:
             self.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
-        self.registers.make_call(self.number, args, self.instruction is not None)
+        return self.registers.make_call(self.number, args, self.instruction is not None)
 
 
 class InjectingTracer(Tracer):
@@ -69,6 +75,9 @@ class InjectingTracer(Tracer):
         """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
         self._stops_at_every_call = False
         """Whether :meth:`_on_any_call` must see all system calls, including those that are not intercepted."""
+        self.close_listeners: Callable[[], bool] = lambda: False
+        """What closes the container's seccomp listeners, and returns whether there were any."""
+        self._has_closed_listeners = False
 
     def attach(self, thread: Thread) -> None:
         """Start tracing a container's first process, or a process that ``docker exec`` starts. Raises OSError."""
@@ -137,11 +146,28 @@ class InjectingTracer(Tracer):
             self._on_step(thread)
         elif thread.tid not in self._operations:
             self._handle(thread)
+        elif (operation := self._operations[thread.tid]).is_looping:
+            result = ptrace.Registers(thread.tid).saved_result if operation.is_inside else None
+            operation.is_inside = True
+            self._advance(thread, operation, result)
 
     def _on_exec(self, thread: Thread) -> None:
         self._operations.pop(thread.tid, None)
         thread.scratch.release()
-        self._executing.add(thread.tid)
+        if ptrace.IS_X86 and not self._stops_at_entry and _EXECVE in self._handlers:
+            # The loop stops at execve(2), because the program's own seccomp filters have just allowed that call.
+            operation = self._start_loading(thread)
+            operation.is_looping, operation.is_inside = True, False
+            operation.instruction = operation.registers.plant_loop(_EXECVE)
+            operation.mask = ptrace.swap_signal_mask(thread.tid, ptrace.ALL_SIGNALS)
+        else:
+            self._executing.add(thread.tid)
+
+    def _start_loading(self, thread: Thread) -> _Operation:
+        registers = ptrace.Registers(thread.tid)
+        assert thread.load is not None
+        operation = self._operations[thread.tid] = _Operation(thread.load(thread, registers.counter), registers)
+        return operation
 
     def _on_signal(self, thread: Thread, number: int) -> int:
         return self._signals.deliver(thread, number)
@@ -154,13 +180,39 @@ class InjectingTracer(Tracer):
             steps, first = self._diverted.pop(tid)
             operation = self._operations[tid] = _Operation(steps, ptrace.Registers(tid))
             operation.inject(tid, first)
+        elif self._has_closed_listeners and tid not in self._operations:
+            self._replace_lost_answer(thread)
         is_stepping = tid in self._operations or tid in self._executing
         if tid in self._errands and event == ptrace.EVENT_STOP and not is_stepping:
             self._intercepted.add(tid)
             self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
         elif tid in self._errands and event != ptrace.EVENT_STOP and tid not in self._intercepted:
             ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the earlier request
-        return ptrace.SYSCALL if is_stepping or tid in self._intercepted or self._stops_at_every_call else usual
+        if is_stepping:
+            return usual if tid in self._operations and self._operations[tid].is_looping else ptrace.SYSCALL
+        is_watched = tid in self._intercepted or self._stops_at_every_call or self._has_closed_listeners
+        return ptrace.SYSCALL if is_watched else usual
+
+    def _give_up_listeners(self, _caller: Thread, *_: int) -> None:
+        """Handle a request of seccomp(2) for a listener, which the kernel refuses while the thread already has one.
+
+        Without its listener, the filter of ``fast_calls.py`` fails each of its calls with ENOSYS. From now on, the
+        threads therefore stop at the end of every call, where the tracer replaces that result.
+        """
+        for thread in self._threads.traced.values():  # no thread may return from such a call unseen
+            self.send_on_errand(thread, _finish(thread, 0))
+        self._has_closed_listeners |= self.close_listeners()
+
+    def _replace_lost_answer(self, thread: Thread) -> None:
+        def handle() -> Steps:
+            result = self._handlers[number](thread, *args)
+            return (yield (_NAMES[number], *args[:5])) if result is None else (yield from _finish(thread, result))
+
+        registers = ptrace.Registers(thread.tid)
+        number, args = registers.number, registers.args
+        if number in _NOTIFIED and registers.result == -errno.ENOSYS and not ptrace.is_in_call(thread.tid):
+            operation = self._operations[thread.tid] = _Operation(handle(), registers)
+            self._advance(thread, operation, None)
 
     def _handle(self, thread: Thread) -> None:
         registers = ptrace.Registers(thread.tid)
@@ -187,10 +239,8 @@ class InjectingTracer(Tracer):
         tid = thread.tid
         if tid in self._executing:
             self._executing.remove(tid)
-            registers = ptrace.Registers(tid)
-            assert thread.load is not None
-            operation = self._operations[tid] = _Operation(thread.load(thread, registers.counter), registers)
-            operation.instruction = registers.plant_instruction()
+            operation = self._start_loading(thread)
+            operation.instruction = operation.registers.plant_instruction()
             return self._advance(thread, operation, None)
         if tid not in self._operations:
             return self._on_any_call(thread)
@@ -252,9 +302,18 @@ class InjectingTracer(Tracer):
             operation.registers.poke(operation.instruction)
         if operation.mask is not None:
             ptrace.swap_signal_mask(tid, operation.mask)
+        if operation.is_looping:
+            return operation.registers.leave_loop()
         if result == -ptrace.ERESTARTSYS:
             thread.interrupted = operation.registers.args
         return operation.registers.set_result(result or 0)
+
+
+def _finish(thread: Thread, result: int | NewDescriptor | Steps) -> Steps:
+    """Turn any result of a handler into steps."""
+    if isinstance(result, int):
+        return result
+    return (yield from handover.reopen(thread, result) if isinstance(result, NewDescriptor) else result)
 
 
 def _encode(call: tuple[str | int, ...]) -> _Call:

@@ -3,19 +3,21 @@
 import errno
 import os
 import stat
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
-from knarr.cri_runtime.ptrace_isolation import confinement, long_paths
+from knarr.cri_runtime.ptrace_isolation import confinement, long_paths, routes
 from knarr.cri_runtime.ptrace_isolation.overlaps import Overlaps
+from knarr.cri_runtime.ptrace_isolation.routes import DEEP_BYTES, RecordingWalk
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED, File, Place
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import FILE_SYSTEM, Credentials, require
 from knarr.cri_runtime.syscalls.model.permissions import FSETID, SEARCHES_ALL
+from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread
-from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
+from knarr.cri_runtime.syscalls.walk import CWD, INT
 from knarr.linux import owner_records
 from knarr.linux.constants import AT_FDCWD, MS_RDONLY, O_PATH
 from knarr.linux.layer_formats import layer_format
@@ -31,33 +33,13 @@ The container sees all of its layers on one device, even if they are stored on d
 """
 _DELETED = b" (deleted)"
 """The end of a link in /proc if the file has lost that name. It may still have other names."""
-_DEEP_BYTES, _DEEP_FILES_MAX = 2048, 20_000
-"""The length of a path above which its host path may be too long, and how many such files the tracer remembers."""
+_DEEP_FILES_MAX = 20_000
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
+_NO_NAMES = frozenset((b"", b".", b".."))
 
-
-class _Walk(Walk):
-    """A walk that notes whether it has stayed in the mount ``layers``, whose files only the tracer changes."""
-
-    __slots__ = ("_layers", "name", "parent")
-
-    def __init__(self, root: Callable[[], File], layers: Mount) -> None:
-        super().__init__(root)
-        self._layers: Mount | None = layers
-        self.parent: Node | None = None
-        """The directory of the latest step, or None once any step has been in another mount."""
-        self.name = b""
-        """The name that the latest step has looked up."""
-
-    def _step(self, directory: File, name: bytes, is_last: bool) -> File | bytes:
-        assert isinstance(directory, LayerFile)
-        if directory.node.mount is self._layers:
-            self.parent = directory.node
-            self.name = name
-        else:
-            self.parent = self._layers = None
-        return super()._step(directory, name, is_last)
+type _Key = tuple[Hashable, bytes, bool]
+"""What a whole lookup is cached by: its origin, its path, and whether a link at the end is followed."""
 
 
 class UnionPaths:
@@ -84,10 +66,8 @@ class UnionPaths:
         """Each open file whose host path may be too long for /proc, or else its directory, by device and inode."""
 
     def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> LayerFile:
-        fd &= INT
-        link = b"/proc/%d/cwd" % thread.tid if fd == CWD else b"/proc/%d/fd/%d" % (thread.tid, fd)
         try:
-            node = self.node_behind(link, thread)
+            node = self.node_behind(_link_of(thread, fd), thread)
         except FileNotFoundError:
             raise OSError(errno.EBADF, "no such descriptor") from None
         return LayerFile(node, self, thread, who or thread.credentials)
@@ -96,26 +76,40 @@ class UnionPaths:
         self, thread: Thread, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None
     ) -> File:
         who = who or thread.credentials
-        start = None if path.startswith(b"/") else self._start(thread, dirfd, path, who)
-        origin = self._origin(thread, who, start)
+        origin = self._origin(thread, dirfd, path, who)
         key = origin, path, follows
-        if origin and (known := self.union.directories.get(key)):
-            if known is self._missing:
-                raise OSError(errno.ENOENT, "no such file")
-            return LayerFile(known, self, thread, who)
-        walk = _Walk(lambda: self._root(thread, who), self._layers)
-        try:
-            file = self._resolve(walk, start, origin, path, follows or path.endswith(b"/"), thread, who).existing()
-        except FileNotFoundError:
-            parent = walk.parent
-            # The source of a bind mount may have been removed from the host, and may come back.
-            if origin and parent and not parent.in_upper and parent.path + b"/" + walk.name not in self.union.mounts:
-                self.union.directories.put(key, self._missing)
-            raise
-        assert isinstance(file, LayerFile)
-        if origin and walk.parent and self._is_constant(file.node, walk.parent):
-            self.union.directories.put(key, file.node)
-        return file
+        entries = self.union.directories.current()
+        if (node := entries.get(key)) is None:
+            if found := self._by_route(entries, origin, path, follows, who):
+                parent, name, node = found
+                if parent.mount is self._layers:
+                    self._remember(key, parent, name, node)
+            else:
+                node = self._find_by_walk(thread, dirfd, key, who)
+        if node is None or node is self._missing:
+            raise OSError(errno.ENOENT, "no such file")
+        return LayerFile(node, self, thread, who)
+
+    def _find_by_walk(self, thread: Thread, dirfd: int, key: _Key, who: Credentials) -> Node | None:
+        origin, path, follows = key
+        walk = RecordingWalk(lambda: self._root(thread, who), self._layers)
+        node = None
+        with suppress(FileNotFoundError):
+            file = self._walk(walk, thread, dirfd, origin, path, follows or path.endswith(b"/"), who).existing()
+            assert isinstance(file, LayerFile)
+            node = file.node
+        if origin and walk.parent:
+            self._remember(key, walk.parent, walk.name, node)
+        return node
+
+    def _remember(self, key: _Key, parent: Node, name: bytes, node: Node | None) -> None:
+        """Cache the result of a lookup in the root file system, unless it can change without clearing the cache."""
+        if node:
+            if self._is_constant(node, parent):
+                self.union.directories.put(key, node)
+        # The source of a bind mount may have been removed from the host, and may come back.
+        elif not parent.in_upper and parent.path + b"/" + name not in self.union.mounts:
+            self.union.directories.put(key, self._missing)
 
     def peek(self, *_: object) -> None:
         """There is no shortcut, because the kernel cannot resolve a path in the merged tree."""
@@ -130,49 +124,74 @@ class UnionPaths:
         who: Credentials | None = None,
     ) -> Place:
         who = who or thread.credentials
-        start = root if root or path.startswith(b"/") else self._start(thread, dirfd, path, who)
-        walk = _Walk(lambda: root or self._root(thread, who), self._layers)
-        return self._resolve(
-            walk, start, None if root else self._origin(thread, who, start), path, follows, thread, who
-        )
+        if root:
+            return RecordingWalk(lambda: root, self._layers).run(root, path, follows)
+        origin = self._origin(thread, dirfd, path, who)
+        if found := self._by_route(self.union.directories.current(), origin, path, follows, who):
+            parent, name, node = found
+            file = LayerFile(node, self, thread, who) if node else None
+            return Place(LayerFile(parent, self, thread, who), name, file, False)
+        walk = RecordingWalk(lambda: self._root(thread, who), self._layers)
+        return self._walk(walk, thread, dirfd, origin, path, follows, who)
 
-    def _start(self, thread: Thread, dirfd: int, path: bytes, who: Credentials) -> LayerFile:
-        """Return the directory at which a relative path starts."""
-        require(path, errno.ENOENT)
-        start = self.descriptor(thread, dirfd, who)
-        # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
-        # directory from another process.
-        require(start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
-        return start
+    def _origin(self, thread: Thread, dirfd: int, path: bytes, who: Credentials) -> Hashable:
+        """Return everything but the path that determines the result of a lookup, or None if it must not be cached.
 
-    def _origin(self, thread: Thread, who: Credentials, start: LayerFile | None) -> Hashable:
-        """Return everything but the path that determines the result of a lookup, or None if it must not be cached."""
-        if start and (start.node.mount is not self._layers or not start.st.st_nlink):
-            return None
+        The kernel is asked each time where a relative path starts, so the tracer need not see chdir(2) or dup(2).
+        """
         # Even root's ID matters, because no capability lets it follow another user's link in a sticky directory.
         groups = None if who.effective & SEARCHES_ALL else (who.gids[FILE_SYSTEM], who.groups)
-        return who.uids[FILE_SYSTEM], groups, thread.directories.root, start and start.node.path
+        start: bytes | None = None
+        used: object = None
+        if path[:1] != b"/":
+            try:
+                start = os.readlink(link := _link_of(thread, dirfd))
+                used = self.overlaps.mounts and self.mount_behind(link, thread)
+            except OSError:  # the walk finds the right error
+                return None
+            if start.endswith(_DELETED):
+                return None
+        return who.uids[FILE_SYSTEM], groups, thread.directories.root, start, used or None
 
-    def _resolve(
+    def _by_route(
+        self, entries: dict[Hashable, Node], origin: Hashable, path: bytes, follows: bool, who: Credentials
+    ) -> tuple[Node, bytes, Node | None] | None:
+        """Return a path's directory, last name and file, or None if the whole path must be walked."""
+        parents, slash, name = path.rpartition(b"/")
+        parent = None if name in _NO_NAMES else entries.get((origin, parents + slash))
+        if parent and parent.way:
+            parent = routes.follow(parent, who.effective & SEARCHES_ALL != 0)
+        if parent is None:
+            return None
+        node = self.union.child(parent, name)
+        return None if node and follows and stat.S_ISLNK(node.st.st_mode) else (parent, name, node)
+
+    def _walk(
         self,
-        walk: _Walk,
-        start: LayerFile | None,
+        walk: RecordingWalk,
+        thread: Thread,
+        dirfd: int,
         origin: Hashable,
         path: bytes,
         follows: bool,
-        thread: Thread,
         who: Credentials,
     ) -> Place:
+        """Resolve a path one name at a time, and remember the route to its directory."""
+        require(path, errno.ENOENT)
+        start = self._root(thread, who) if path.startswith(b"/") else self.descriptor(thread, dirfd, who)
+        # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
+        # directory from another process.
+        require(start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
+        # A pinned source may be renamed, and another thread may have just changed the working directory.
+        if start.node.mount.is_pinned or not start.st.st_nlink or origin != self._origin(thread, dirfd, path, who):
+            walk.way = None
         parents, slash, name = path.rpartition(b"/")
-        if not (origin and slash) or name in (b"", b".", b".."):
-            return walk.run(start or self._root(thread, who), path, follows)
-        key = origin, parents
-        if known := self.union.directories.get(key):
-            return walk.run(LayerFile(known, self, thread, who), name, follows)
-        directory = walk.run(start or self._root(thread, who), parents + b"/.", False).directory
-        # Directories that are reached through links are not cached, because those links count toward the path's limit.
-        if walk.parent and not walk.links:
-            self.union.directories.put(key, walk.parent)
+        if name in _NO_NAMES:
+            return walk.run(start, path, follows)
+        directory = walk.run(start, parents + slash + b".", False).directory
+        assert isinstance(directory, LayerFile)
+        if origin and walk.way is not None:
+            self.union.directories.put((origin, parents + slash), routes.end_at(directory.node, walk.way))
         return walk.run(directory, name, follows)
 
     def _is_constant(self, node: Node, parent: Node | None = None) -> bool:
@@ -220,7 +239,7 @@ class UnionPaths:
         if node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino:
             return True
         # The host path of a deep file may have been shortened.
-        return len(node.path) > _DEEP_BYTES and os.path.lexists(host) and os.path.samestat(node.st, os.lstat(host))
+        return len(node.path) > DEEP_BYTES and os.path.lexists(host) and os.path.samestat(node.st, os.lstat(host))
 
     def path_of(self, host: bytes, used: Mount | None = None) -> tuple[bytes, Mount, bool] | None:
         """Translate a host path into a path in the container.
@@ -260,7 +279,7 @@ class UnionPaths:
             return self._deep_node_behind(link)
         used = self.mount_behind(link, owner) if owner and self.overlaps.mounts else None
         key = (host,)
-        if not used and (known := self.union.directories.get(key)):
+        if not used and (known := self.union.directories.current().get(key)):
             return known
         st = os.stat(link)
         if (found := self.path_of(host, used)) is None:
@@ -278,7 +297,7 @@ class UnionPaths:
 
     def note_if_deep(self, node: Node, st: os.stat_result) -> None:
         """Remember where a file that is being opened is, if needed. For a new file, ``node`` is its directory."""
-        if len(node.path) > _DEEP_BYTES:
+        if len(node.path) > DEEP_BYTES:
             if len(self._deep) > _DEEP_FILES_MAX:
                 del self._deep[next(iter(self._deep))]
             self._deep[st.st_dev, st.st_ino] = node
@@ -291,6 +310,12 @@ class UnionPaths:
         if (node := self._deep.get((st.st_dev, st.st_ino))) is None:
             return Node(link, _ELSEWHERE, link, True, (), st)
         return Node(node.path, node.mount, link, True, (), st) if node.in_upper else node
+
+
+def _link_of(thread: Thread, fd: int) -> bytes:
+    """Return the link in /proc for a thread's descriptor, or for its working directory if ``fd`` is CWD."""
+    fd &= INT
+    return b"/proc/%d/cwd" % thread.tid if fd == CWD else b"/proc/%d/fd/%d" % (thread.tid, fd)
 
 
 def _shown(thread: Thread, path: bytes) -> bytes:
@@ -310,7 +335,7 @@ def _link(process: Thread, name: bytes, host: bytes) -> bytes:
 class LayerFile(File):
     """A file in a container's file tree. The tracer opens the file only when it needs a descriptor."""
 
-    __slots__ = ("_fd", "_paths", "node")
+    __slots__ = ("_opened", "_paths", "node")
     thread: Thread
 
     def __init__(self, node: Node, paths: UnionPaths, thread: Thread, who: Credentials) -> None:
@@ -321,20 +346,17 @@ class LayerFile(File):
         self.mode = node.st.st_mode
         self._paths = paths
         self._record = None
-        self._fd = -1
-
-    def __del__(self) -> None:
-        if self._fd >= 0:
-            os.close(self._fd)
+        self._opened: NewDescriptor | None = None
 
     def _other(self, node: Node) -> LayerFile:
         return LayerFile(node, self._paths, self.thread, self.who)
 
     @property
     def fd(self) -> int:
-        if self._fd < 0:
-            self._fd = os.open(self.node.host, O_PATH | (os.O_NOFOLLOW if stat.S_ISLNK(self.mode) else 0))
-        return self._fd
+        if self._opened is None:
+            flags = O_PATH | (os.O_NOFOLLOW if stat.S_ISLNK(self.mode) else 0)
+            self._opened = NewDescriptor(os.open(self.node.host, flags), flags)
+        return self._opened.fd
 
     @property
     def path(self) -> str:
@@ -347,9 +369,9 @@ class LayerFile(File):
     def known_status(self) -> bytes:
         return self.node.status
 
-    def note_status(self, status: memoryview) -> None:
+    def note_status(self, status: bytes) -> None:
         if not self.node.in_upper and self.kind == RECORDED:
-            self.node.status = status.tobytes()
+            self.node.status = status
 
     @property
     def kind(self) -> str:
@@ -371,6 +393,14 @@ class LayerFile(File):
         is_in_layer = node.in_upper and node.mount.lowers
         st = self._paths.union.originals.get(node.st.st_ino, node.st) if is_in_layer else node.st
         return node.mount.device, st.st_ino if st.st_dev == self._paths.root_device else st.st_ino | _OTHER_DEVICE
+
+    @property
+    def is_passable(self) -> bool:
+        return self.node.mount is self._paths.union.mounts[b""] and super().is_passable  # other routes are checked
+
+    @property
+    def may_be_replaced(self) -> bool:
+        return self.node.in_upper
 
     @property
     def is_top_of_proc(self) -> bool:
@@ -448,7 +478,7 @@ class LayerFile(File):
     def note_created(self, fd: int) -> None:
         if self.node.mount in self._paths.overlaps.mounts:
             self._paths.overlaps.note(self.node.mount, os.fstat(fd))
-        if len(self.node.path) > _DEEP_BYTES:
+        if len(self.node.path) > DEEP_BYTES:
             self._paths.note_if_deep(self.node, os.fstat(fd))
 
     def mode_on_disk(self, mode: int) -> int:
@@ -458,7 +488,7 @@ class LayerFile(File):
         return mode & ~self.thread.directories.umask
 
     def is_direct(self, name: bytes) -> bool:
-        return len(self.node.path) <= _DEEP_BYTES and (name == b"." or self._paths.union.is_direct(self.node, name))
+        return len(self.node.path) <= DEEP_BYTES and (name == b"." or self._paths.union.is_direct(self.node, name))
 
     def creating(self, creator: Viewer, name: bytes, has_steps: bool) -> AbstractContextManager[bytes]:
         if self.node.mount.tmpfs:

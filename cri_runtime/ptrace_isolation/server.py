@@ -110,6 +110,7 @@ class _Served:
 
     def run(self, sock: socket.socket) -> None:
         loop = self._loop = server.Server(sock, self._tracer, self._admit)
+        self._tracer.close_listeners = loop.close_listeners
         own_sockets = []
         if self._netlink:
             loop.watch(self._netlink.socket.fileno(), self._netlink.serve)

@@ -31,7 +31,11 @@ class ContainerTracer(InjectingTracer):
     ) -> None:
         calls = table.WITH_PTRACE | table.WITH_PROCESS_LIMIT | table.WHILE_DEBUGGING
         handlers = {name: call.handler for name, call in calls.items()}
-        super().__init__(threads, handlers | {"fallocate": partial(space.check_allocation, paths)})
+        own: dict[str, table.Handler] = {
+            "fallocate": partial(space.check_allocation, paths),
+            "seccomp": self._give_up_listeners,
+        }
+        super().__init__(threads, handlers | own)
         self._cgroup = cgroup
         self._execs: set[int] = set()
         """The processes that have joined the container after its first one, and are still running."""

@@ -90,9 +90,10 @@ class Node:
     ``upper`` is the file's host path in the mount's writable layer, where it may not exist yet. ``lowers`` are the
     file's host paths in the other layers, topmost first, without those that a higher layer hides. ``st`` is the status
     of the topmost file. ``status`` is the ``struct stat`` that the container has seen, if the file cannot change.
+    ``way`` is described in ``routes.py``.
     """
 
-    __slots__ = ("in_upper", "lowers", "mount", "path", "st", "status", "upper")
+    __slots__ = ("in_upper", "lowers", "mount", "path", "st", "status", "upper", "way")
 
     def __init__(
         self, path: bytes, mount: Mount, upper: bytes, in_upper: bool, lowers: tuple[bytes, ...], st: os.stat_result
@@ -104,6 +105,7 @@ class Node:
         self.lowers = lowers
         self.st = st
         self.status = b""
+        self.way: tuple[bytes, ...] = ()
 
     @property
     def host(self) -> bytes:
@@ -205,7 +207,7 @@ class Union:
     def at(self, path: bytes) -> Node | None:
         """Return the file at ``path``, or None if it does not exist. Symbolic links are not followed."""
         above, _, last = path.rpartition(b"/")
-        if parent := self.directories.get(above) if path else None:
+        if parent := self.directories.current().get(above) if path else None:
             return self.child(parent, last)
         node: Node | None = self.top(root := self.mounts[b""])
         for name in path.split(b"/")[1:]:

@@ -6,9 +6,11 @@ import stat
 from contextlib import suppress
 from itertools import pairwise
 
+from knarr.cri_runtime.syscalls.local_devices import is_local
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, Credentials, require
 from knarr.cri_runtime.syscalls.peers import Identity
+from knarr.cri_runtime.syscalls.record_cache import RecordCache, is_settled
 from knarr.linux import owner_records, real_owners
 from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import ROOT, Owner, Record
@@ -16,6 +18,7 @@ from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from contextlib import AbstractContextManager
     from typing import Protocol, Self
 
@@ -57,6 +60,7 @@ PROC = "proc"
 """The kind of the mount /proc, in which the files that describe a process belong to that process's user."""
 
 _OF_ROOT = Record(ROOT)
+_records = RecordCache()
 
 
 class File:
@@ -113,7 +117,7 @@ class File:
         st = self.st
         kind = self.kind
         if kind == OWNED:
-            return real_owners.read(self.path, st)
+            return self._read_stored(real_owners.read) or _OF_ROOT
         # If the file belongs to another account on the host, leave the permission checks to the kernel.
         if st.st_uid != layer_format().root_on_disk[0]:
             return Record((st.st_uid, st.st_gid), is_open=True)
@@ -122,12 +126,28 @@ class File:
             return Record(
                 (process.credentials.uids[EFFECTIVE], process.credentials.gids[EFFECTIVE]) if process else ROOT
             )
-        if kind != SHARED and (record := owner_records.read(self.path, st)):
+        if kind != SHARED and (record := self._read_stored(owner_records.read)):
             return record
         if kind == RECORDED:
             return _OF_ROOT
         uid, gid = self.who.file_ids
         return Record((uid, gid if st.st_gid == layer_format().root_on_disk[1] else st.st_gid), is_open=True)
+
+    def _read_stored(self, read: Callable[[str, os.stat_result], Record | None]) -> Record | None:
+        """Return the result of ``read`` for this file, from the cache if possible."""
+        st = self.st
+        if stat.S_IFMT(st.st_mode) not in (stat.S_IFREG, stat.S_IFDIR):  # the status itself contains the record
+            return read("", st)
+        key = ((st.st_ctime_ns << 64 | st.st_ino) << 64 | st.st_dev) << 1 | (read is real_owners.read)
+        if key in _records:
+            return _records[key]
+        record = read(path := self.path, st)
+        if is_settled(st.st_ctime):
+            with suppress(OSError):  # the file has just been removed
+                is_same = not self.may_be_replaced or os.path.samestat(os.stat(path), st)
+                if is_same and is_local(st.st_dev, path):
+                    _records.put(key, record)
+        return record
 
     def set_owner(self, owner: Owner) -> None:
         """Change the file's real owner, or store its emulated one."""
@@ -191,7 +211,7 @@ class File:
         raise NotImplementedError
 
     def for_stat(self) -> tuple[int, bytes, int]:
-        """Return the directory, the path and the flags with which fstatat(2) and statx(2) find the file."""
+        """Return the directory, the path and the flags with which statx(2) finds the file."""
         raise NotImplementedError
 
     @property
@@ -199,7 +219,7 @@ class File:
         """The ``struct stat`` that was passed to :meth:`note_status`, or empty bytes if it may be out of date."""
         return b""
 
-    def note_status(self, status: memoryview) -> None:
+    def note_status(self, status: bytes) -> None:
         """Record the ``struct stat`` that the container has been shown for this file."""
 
     @property
@@ -216,6 +236,11 @@ class File:
     def identity(self) -> tuple[int, int] | None:
         """The device and inode numbers that stat(2) must report, or None if the numbers on disk are right."""
         return None
+
+    @property
+    def may_be_replaced(self) -> bool:
+        """Whether ``path`` can lead to another file than the one that was looked up."""
+        return False
 
     @property
     def is_top_of_proc(self) -> bool:

@@ -5,6 +5,7 @@ Each change of a file's attributes also sets its change time.
 """
 
 import ctypes
+import os
 
 from knarr.linux import compat
 from knarr.linux.libc import syscall
@@ -15,7 +16,7 @@ _DEVICES_MAX = 1000
 _known: dict[int, bool] = {}
 
 
-def is_local(device: int, path: bytes) -> bool:
+def is_local(device: int, path: str | bytes) -> bool:
     """Return whether ``device``, which holds the file ``path``, is local. Raises OSError.
 
     The answer is remembered for each device number, because a file system keeps its number while it is mounted.
@@ -24,6 +25,6 @@ def is_local(device: int, path: bytes) -> bool:
         if len(_known) >= _DEVICES_MAX:
             _known.clear()
         usage = (ctypes.c_long * 15)()
-        syscall("statfs", path, usage)
+        syscall("statfs", os.fsencode(path), usage)
         known = _known[device] = usage[0] in _LOCAL_TYPES and not compat.IS_GVISOR
     return known

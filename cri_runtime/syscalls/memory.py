@@ -43,19 +43,21 @@ def read_string(tid: int, address: int) -> bytes:
 
     Raises OSError if the address is invalid, or if the string does not fit in PATH_MAX bytes.
     """
+    # Do not read across a page boundary, because the next page may not be mapped.
+    if address % _PAGE_BYTES <= _PAGE_BYTES - _SHORT_BYTES:
+        _remote[0] = address
+        _remote[1] = _local[1] = _SHORT_BYTES
+        if _read(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) > 0 and len(text := _buffer.value) < _SHORT_BYTES:
+            return text
     text = b""
-    size = _SHORT_BYTES
     while True:
-        # Do not read across a page boundary, because the next page may not be mapped.
-        rest_of_page = _PAGE_BYTES - address % _PAGE_BYTES
-        piece, end, _ = read(tid, address, size if size < rest_of_page else rest_of_page).partition(b"\0")
+        piece, end, _ = read(tid, address, _PAGE_BYTES - address % _PAGE_BYTES).partition(b"\0")
         text += piece
         if len(text) >= PATH_MAX:
             raise OSError(errno.ENAMETOOLONG, "the string is too long")
         if end:
             return text
         address += len(piece)
-        size = _PAGE_BYTES
 
 
 def write(tid: int, address: int, data: bytes | bytearray | memoryview) -> None:

@@ -62,6 +62,7 @@ def serve(
                 thread.unanswered = number, args, result
 
     server.watch(fd, on_ready)
+    server.listeners.add(fd)
 
 
 def _add_descriptor(listener: Listener, call: int, new: NewDescriptor) -> int | None:

@@ -79,6 +79,8 @@ class Server:
         # Unlike epoll, poll(2) lets the kernel wake this process on the same CPU as the thread that makes a call.
         self._poll = select.poll()
         self._callbacks: dict[int, Callable[[int], object]] = {}
+        self.listeners: set[int] = set()
+        """The watched descriptors that are seccomp listeners."""
         self._stops = syscall("signalfd4", -1, (1 << signal.SIGCHLD - 1).to_bytes(8, sys.byteorder), 8, os.O_NONBLOCK)
         self.watch(self._stops, self._on_stops)
         self.watch(sock.fileno(), self._on_join)
@@ -91,8 +93,15 @@ class Server:
     def close(self, fd: int) -> None:
         """Close a descriptor that is being watched."""
         del self._callbacks[fd]
+        self.listeners.discard(fd)
         self._poll.unregister(fd)
         os.close(fd)
+
+    def close_listeners(self) -> bool:
+        """Close all seccomp listeners, and return whether there were any."""
+        for fd in (fds := [*self.listeners]):
+            self.close(fd)
+        return bool(fds)
 
     def run(self) -> None:
         """Handle events until the tracer has ended, or the pod's supervisor has closed the socket."""
@@ -104,7 +113,8 @@ class Server:
             if len(ready) > 1 and ready[0][0] == self._stops and (turns := turns + 1) % _TURNS_PER_STOP:
                 del ready[0]
             for fd, events in ready:
-                callbacks[fd](events)
+                if callback := callbacks.get(fd):  # an earlier callback may have closed the descriptor
+                    callback(events)
 
     def _on_stops(self, _: int) -> None:
         os.read(self._stops, 4096)

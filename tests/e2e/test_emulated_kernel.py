@@ -4,6 +4,7 @@ import os
 import pty
 import subprocess
 import textwrap
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -475,3 +476,185 @@ def test_stat_stays_inside_the_threads_root(host):
         print(*(attempt(lambda: os.stat(path)) for path in ("/../data/conf", "/up/conf", "/../a")))
     """
     assert host.python(program) == "True\nENOENT ENOENT ok\n"
+
+
+def has_single_id(host):
+    return host.isolation == "namespaces" and not host._has_ids
+
+
+@contextmanager
+def observer(host, *flags):
+    """Start a container, and yield a function that evaluates an expression there and returns its value or its error."""
+    program = """
+        def describe(path):
+            st = os.stat(path)
+            return f"{st.st_size}:{st.st_uid}:{st.st_mode & 0o777:o}"
+        for line in sys.stdin:
+            outcome = attempt(lambda: print(eval(line)))
+            outcome == "ok" or print(outcome)
+    """
+    argv = [
+        *host.as_user,
+        "ctl",
+        *RUN,
+        "--rm",
+        "-i",
+        *flags,
+        "box",
+        "python3",
+        "-uc",
+        PRELUDE + textwrap.dedent(program),
+    ]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+
+        def ask(expression):
+            print(expression, file=process.stdin, flush=True)
+            return process.stdout.readline().strip()
+
+        yield ask
+
+
+def test_a_change_on_the_host_shows_at_once(host):
+    top = host.home / "shared"
+    host.run("sh", "-ec", f"mkdir -p {top}/a/b; echo >{top}/a/b/file")
+    with observer(host, f"--volume={top}:/mnt", "--workdir=/mnt/a") as ask:
+
+        def after(script):
+            """Return what an absolute and a relative path lead to. The lookups before the change fill the caches."""
+            lookups = [f"os.stat({path!r}).st_size" for path in ("/mnt/a/b/file", "b/file")]
+            for lookup in lookups * 2:
+                ask(lookup)
+            host.run("sh", "-ec", f"cd {top}; {script}")
+            return " ".join(map(ask, lookups))
+
+        assert after("echo more >a/b/file") == "5 5"
+        assert after("mv a/b a/c") == "ENOENT ENOENT"
+        assert after("mkdir a/b; touch a/b/file") == "0 0"
+        assert after("rm -r a/b; ln -s /tree/a/in a/b") == "2 2"  # the link leads into the image
+        assert after("rm a/b; mv a/c a/b") == "5 5"
+        assert after(f"mv a/b a/c; ln -s {top}/a/c a/b") == "ENOENT ENOENT"  # the container lacks that path
+        assert after("rm a/b; mv a/c a/b") == "5 5"
+        assert after("mv a old; mkdir -p a/b; touch a/b/file") == "0 5"
+        assert after("rm -r old") == "0 ENOENT"
+
+
+def test_a_change_by_another_container_shows_at_once(host):
+    with observer(host, "--volume=both:/v") as write, observer(host, "--volume=both:/v", "--user=7") as read:
+        write("os.system('mkdir -p /v/a/b; cd /v/a/b; echo >file; echo >other; chown 5 file other')")
+        # The owner of a file that has just changed is never remembered.
+        until(lambda: read("time.time() - os.stat('/v/a/b/other').st_ctime > 3") == "True", "an old change time")
+
+        def after(script, name="file"):
+            lookup = f"describe('/v/a/b/{name}')"
+            assert read(lookup) == read(lookup)
+            assert write(f"os.system({script!r})") == "0"
+            return read(lookup)
+
+        assert after("chown 6 /v/a/b/file") == "1:6:644"
+        assert after("cd /v/a/b; rm other; touch other", "other") == "0:0:644"  # ext4 reuses the inode number
+        if has_single_id(host):  # the emulator remembers for a second that a user may enter a directory
+            return
+        assert after("chmod 700 /v/a") == "EACCES"
+        assert after("chown 7 /v/a") == "1:6:644"
+        assert after("chown 8 /v/a") == "EACCES"
+
+
+def test_a_signal_interrupts_only_a_call_that_waits(host):
+    program = """
+        libc = ctypes.CDLL(None, use_errno=True)
+        os.mkfifo("/data/pipe")
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+        failures = 0
+        for _ in range(500):
+            for path, flags in ((b"/script", 0), (b"/proc/meminfo", 0), (b"/data/new", os.O_CREAT | os.O_EXCL)):
+                failures += (libc.close(libc.open(path, flags, 0o600)), libc.access(path, 0)) != (0, 0)
+            failures += libc.unlink(b"/data/new") != 0
+        print(failures, libc.open(b"/data/pipe", 0), errno.errorcode[ctypes.get_errno()])
+        signal.setitimer(signal.ITIMER_REAL, 0)
+    """
+    assert host.python(program) == "0 -1 EINTR\n"
+
+
+def test_an_open_that_waits_for_a_lease_holds_up_no_other_call(host):
+    program = """
+        import fcntl
+        os.close(os.open("/volume/file", os.O_CREAT))
+        fd = os.open("/volume/file", os.O_RDONLY)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        print(attempt(lambda: os.open("/volume/file", os.O_WRONLY | os.O_NONBLOCK)))
+        signal.sigwait([signal.SIGIO])
+        writer = threading.Thread(target=lambda: print(attempt(lambda: os.open("/volume/file", os.O_WRONLY))))
+        writer.start()
+        writer.join(0.2)
+        print(writer.is_alive(), os.path.exists("/script"))
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    """
+    assert host.python(program, "--volume=/volume") == "EAGAIN\nTrue True\nok\n"
+
+
+def test_an_opened_file_is_the_callers_alone(host):
+    program = """
+        import fcntl
+        libc = ctypes.CDLL(None)
+        for flags in (os.O_WRONLY | os.O_APPEND, os.O_NONBLOCK | os.O_CLOEXEC):
+            fd = libc.open(b"/data/conf", flags)
+            kept = fcntl.fcntl(fd, fcntl.F_GETFL) & (0o3 | os.O_APPEND | os.O_NONBLOCK)
+            print(kept | (0 if os.get_inheritable(fd) else os.O_CLOEXEC) == flags)
+        events = libc.inotify_init1(os.O_NONBLOCK)
+        libc.inotify_add_watch(events, b"/data/conf", 0x18)  # reports each close
+        print(*{attempt(lambda: (os.close(os.open("/data/conf", n % 2)), os.read(events, 99))) for n in range(200)})
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
+        print(attempt(lambda: os.open("/data/conf", os.O_WRONLY | os.O_TRUNC)), os.stat("/data/conf").st_size)
+        print(attempt(lambda: os.open("/script", 0)), attempt(lambda: os.open("/new", os.O_CREAT)))
+        print(os.path.exists("/new"))
+    """
+    assert host.python(program) == "True\nTrue\nok\nEMFILE 9\nEMFILE EMFILE\nFalse\n"
+
+
+def test_a_listing_goes_on_while_its_directory_changes_for_the_first_time(host):
+    program = """
+        libc, buffer = ctypes.CDLL(None), ctypes.create_string_buffer(32)
+        def read(fd, count=99):
+            names = []
+            while len(names) < count and libc.getdents64(fd, buffer, 32) > 0:
+                names.append(buffer.raw[19:].partition(b"\\0")[0].decode())
+            return names
+        fd = os.open("/tree", os.O_RDONLY)
+        first = read(fd, 4)
+        os.mkdir("/tree/x")
+        print(*sorted(name for name in first + read(fd) if name != "x"))
+        os.lseek(fd, 0, os.SEEK_SET)
+        print(*sorted(read(fd, 4) + read(os.dup(fd))))
+    """
+    assert host.python(program) == ". .. a b c d e f g\n. .. a b c d e f g x\n"
+
+
+@pytest.mark.skipif(os.uname().machine != "x86_64", reason="has the numbers of x86-64")
+def test_a_program_can_have_its_own_seccomp_listener(host):
+    program = """
+        import fcntl, struct
+        libc = ctypes.CDLL(None, use_errno=True)
+        results, is_done = set(), False
+        def look():
+            while not is_done:
+                results.add(attempt(lambda: (os.stat("/script"), os.listdir("/"), os.listdir("/tree/a"))))
+        (looker := threading.Thread(target=look)).start()
+        rows = (0x20, 0, 0, 0), (0x15, 0, 1, 140), (6, 0, 0, 0x7FC00000), (6, 0, 0, 0x7FFF0000)  # for getpriority(2)
+        code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *row) for row in rows))
+        libc.prctl(38, 1, 0, 0, 0)
+        if (listener := libc.syscall(317, 1, 8, struct.pack("=QQ", 4, ctypes.addressof(code)))) >= 0:
+            (caller := threading.Thread(target=lambda: print(libc.syscall(140, 0, 0)))).start()
+            fcntl.ioctl(listener, 0xC0502100, call := bytearray(80))
+            fcntl.ioctl(listener, 0xC0182101, bytes(call[:8]) + struct.pack("=qQ", 42, 0))
+            caller.join()
+        else:
+            print(errno.errorcode[ctypes.get_errno()])
+        os.system("echo new >/data/new; cat /data/new /tree/a/in/file")
+        is_done = True
+        looker.join()
+        print(*results)
+    """
+    is_taken = has_single_id(host)  # the emulator cannot do without its own listener
+    assert host.python(program).split() == ["EBUSY" if is_taken else "42", "new", "a", "ok"]

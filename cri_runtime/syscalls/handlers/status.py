@@ -6,7 +6,7 @@ import os
 import stat
 import struct
 
-from knarr.cri_runtime.linux.ptrace import MACHINE
+from knarr.cri_runtime.linux.ptrace import IS_X86, MACHINE
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import OWNED, PROC, File
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at, file_named, path_at
@@ -29,8 +29,9 @@ _OWNER = struct.Struct("=II")
 _TIME_BYTES = 16
 _STAT = (144, 28, 24, 72, 88) if MACHINE == "x86_64" else (128, 24, 16, 72, 88)
 """The size of ``struct stat``, followed by the offsets of ``st_uid``, ``st_mode``, ``st_atim`` and ``st_mtim``."""
+_WHOLE_STAT = struct.Struct("=3Q3I4xQ9q24x" if IS_X86 else "=2Q4IQ8xqi4x7q8x")
 _STATX = (256, 20, 28, 64, 112)
-_MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ", "=Q", "=II"))
+_MODE, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=Q", "=II"))
 _STAT_SUMMARY = struct.Struct("=QQ8xII72xqq" if MACHINE == "x86_64" else "=QQI4xI76xqq")
 _STATX_SUMMARY = struct.Struct("=20xI4xH2xQ56xqI28xII")
 """The fields of the two structures that ``Paths.peek`` needs."""
@@ -44,13 +45,14 @@ _bytes = memoryview(_buffer).cast("B")
 
 
 def fstatat(thread: Thread, dirfd: int, address: int, result: int, flags: int, *_: int) -> int:
-    require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
+    if flags & INT & ~_STAT_FLAGS:
+        return -errno.EINVAL
     path = path_at(thread, dirfd, address, flags)
-    if record := thread.paths.peek(thread, dirfd, path, _peek):
+    if thread.is_native and (record := thread.paths.peek(thread, dirfd, path, _peek)):
         memory.write(thread.tid, result, _with_record(record, *_STAT))
     else:
         file = file_named(thread, dirfd, path, flags)
-        memory.write(thread.tid, result, file.known_status or _read_status(file))
+        memory.write(thread.tid, result, file.known_status or _encode_status(file))
     return 0
 
 
@@ -58,12 +60,18 @@ def _peek(path: bytes, flags: int) -> tuple[int, ...] | None:
     return None if _fstatat(AT_FDCWD, path, _buffer, flags) else _STAT_SUMMARY.unpack_from(_buffer)
 
 
-def _read_status(file: File) -> memoryview:
-    directory, path, flags = file.for_stat()
-    check(_fstatat(directory, path, _buffer, flags), "fstatat")
-    if identity := file.identity:
-        _IDENTITY.pack_into(_buffer, 0, *identity)
-    file.note_status(status := _with_record(file.record, *_STAT))
+def _encode_status(file: File) -> bytes:
+    """Return a file's ``struct stat``. The lookup has already read its status, so this needs no system call."""
+    st, record = file.st, file.record
+    device, inode = file.identity or (st.st_dev, st.st_ino)
+    first, second = (st.st_nlink, file.mode) if IS_X86 else (file.mode, st.st_nlink)
+    modified = divmod(st.st_mtime_ns, 10**9)
+    accessed = modified if record.is_in_time else divmod(st.st_atime_ns, 10**9)
+    sizes = st.st_rdev, st.st_size, st.st_blksize, st.st_blocks
+    status = _WHOLE_STAT.pack(
+        device, inode, first, second, *record.owner, *sizes, *accessed, *modified, *divmod(st.st_ctime_ns, 10**9)
+    )
+    file.note_status(status)
     return status
 
 
