@@ -27,6 +27,7 @@ from knarr.cri_runtime.pod.extensions import (
     NVIDIA_HANDLER,
     has_writable_cgroups,
     is_restartable,
+    requested_network,
     trusted_annotation,
 )
 from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
@@ -188,8 +189,9 @@ async def _create(
     )
     kept.add_to(document)
     is_on_host = sandbox.record.host_network and runtime.host_network is None
-    lifecycle.require_ready(sandbox.record)  # nothing would close the relay of a pod that has stopped
-    await runtime.shared_proxy.add_to(document, runtime.sandbox_state(sandbox.record.id), is_on_host)
+    owner = runtime.sandboxes.get(requested_network(pod), sandbox).record  # of the network, which may be another pod's
+    if owner.ready:  # nothing would close the relay of a pod that has stopped
+        await runtime.shared_proxy.add_to(document, runtime.sandbox_state(owner.id), is_on_host)
     if PRIVILEGES.is_confined:
         await in_thread(record_owners, lower)
     if FILL_VOLUMES in config.annotations:

@@ -96,6 +96,11 @@ With ``any-vendor``, AMD's GPUs may replace NVIDIA's. With ``count``, the indexe
 """
 DEVICE_LAYER = "devices"
 """The name of the layer that ``device_layer.py`` generates, beside the container's writable layer."""
+NO_GATEWAY = "no-gateway"
+"""A link in a sandbox's state directory, with which the engine says that none of the sandbox's networks leads outside.
+
+The routes cannot tell, because a container with NET_ADMIN can change them.
+"""
 SUBMOUNTS = "dev.knarr/submounts"
 """A container annotation that controls the submounts of bind mounts, as a JSON object keyed by container path.
 

@@ -104,7 +104,9 @@ class Sandbox:
                     assert set(layer.getnames()) <= {"result"}
 
 
-@pytest.fixture(scope="module", params=["ptrace", "root", pytest.param("single-id", marks=pytest.mark.long)])
+@pytest.fixture(
+    scope="module", params=["ptrace", *(pytest.param(name, marks=pytest.mark.long) for name in ("root", "single-id"))]
+)
 def box(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     kind = RootComputer if request.param == "root" else Computer
     with kind(has_ids=False, isolation="ptrace" if request.param == "ptrace" else "") as host:
@@ -180,7 +182,9 @@ def test_containers_bypass_the_proxy_and_reach_no_other_port_of_the_host(box: Sa
 
 def test_a_container_without_a_way_out_does_not_reach_the_proxy(box: Sandbox) -> None:
     box.ctl("container", "network", "create", "--internal", "inner")
-    box.start("inner", "--network=inner")
+    box.start("inner", "--network=inner", "--cap-add=NET_ADMIN")
+    if not box.host.isolation:
+        box.shell("inner", "ip route add default dev eth0")
     box.start("none", "--network=none")
     box.start("both")
     box.ctl("container", "network", "connect", "inner", "both")
@@ -192,6 +196,8 @@ def test_a_container_without_a_way_out_does_not_reach_the_proxy(box: Sandbox) ->
     box.ctl("container", "network", "disconnect", "bridge", "both")
     for name in ("inner", "none", "both"):
         assert box.shell(name, refused).endswith("403\nrefused\n")
+    joined = box.run("ctl", "container", "run", "--rm", "--network=container:inner", "box", *CURL, HELLO, check=False)
+    assert "403" in joined.stderr
     assert box.requests() == before
 
 
@@ -267,9 +273,9 @@ def test_the_setting_holds_for_test_runs_and_named_clusters(box: Sandbox) -> Non
     cd; echo '{config}' | ctl kind create cluster --name two --config - >&2
     trap 'ctl kind delete cluster --name two' EXIT
     ctl kind load image-archive --name two {archive} >&2
-    ctl --context kind-two create -f pods.yaml >&2
-    ctl --context kind-two wait pods --all --for=condition=Ready --timeout=120s >&2
-    for pod in own host; do ctl --context kind-two exec $pod -- {" ".join(CURL)} {HELLO}; done
+    ctl --kubeconfig .kube/config create -f pods.yaml >&2
+    ctl --kubeconfig .kube/config wait pods --all --for=condition=Ready --timeout=120s >&2
+    for pod in own host; do ctl --kubeconfig .kube/config exec $pod -- {" ".join(CURL)} {HELLO}; done
     """
     assert box.run("env", clusters, "sh", "-ec", script).stdout == "hello\n" * 2
     script = f"docker load --input={archive} >&2; docker run --rm --pull=never box {' '.join(CURL)} {HELLO}"

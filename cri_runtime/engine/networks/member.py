@@ -1,7 +1,7 @@
 """The networks of one running container: reconciles its devices, routes and published ports with its endpoints."""
 
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,10 +22,12 @@ from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.bridge import INTERFACE
 from knarr.cri_runtime.network.bridge_devices import EXISTS, GONE, device_of
 from knarr.cri_runtime.network.relay import Hop, Side
+from knarr.cri_runtime.pod.extensions import NO_GATEWAY
 from knarr.formats.go_json import zero_value
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
+from knarr.network.loopback.addresses import write_link
 from knarr.protos.knarr import pods_pb2
 lazy from knarr.cri_runtime.engine.networks import dns, iptables
 
@@ -146,6 +148,8 @@ class Member:
                 await self._join(network, endpoint, self.netns)
             if self.ips(network) and (is_missing or network in new):
                 self._configure_device(network, endpoint, self.netns)
+        with suppress(FileNotFoundError):  # the sandbox has been removed
+            write_link(str(self.netns.with_name(NO_GATEWAY)), "" if self.gateway else "yes")
         if (
             self._default_routes() != self._routed or bool(self._pod_ips) != had_pods
         ):  # else the container's own routes stay

@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 
 from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet, background
+from knarr.cri_runtime.pod.extensions import NO_GATEWAY
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.shared_proxy import names, variables
 from knarr.cri_runtime.shim.supervisor import NETNS
@@ -32,7 +33,7 @@ from knarr.rpc.tls import default_context
 from knarr.streams.transport import READ_BYTES, log_stream_error, send, send_eof
 
 PORTS = range(61128, 62128)
-"""The ports of relays, which are above the ephemeral range. Pods that share a network each take the first free one."""
+"""The ports of relays, which are above the ephemeral range. Pods in the host's network each take the first free one."""
 _END = b"\r\n\r\n"
 _HEAD_TIMEOUT_S = 60.0
 _REQUEST = re.compile(r"(\S+) (?:(https?)://)?([^/?\s]+)(\S*) (HTTP/1\.[01])")
@@ -64,6 +65,7 @@ class Relay:
 
     def __init__(self, state: Path, settings: RelaySettings, cluster: Sequence[str], policies: Path | None) -> None:
         self.settings = settings
+        self._no_gateway = state / NO_GATEWAY
         self._cluster = cluster
         self._policies = policies
         self._login = UrlLogin("knarr", settings.token)
@@ -172,7 +174,7 @@ class Relay:
 
     def _require_egress(self, port: int) -> None:
         """Raise PermissionError unless the pod may connect to this port of a host outside the cluster."""
-        if not (address := self._sockets.outward_address()):
+        if self._no_gateway.is_symlink() or not (address := self._sockets.outward_address()):
             raise PermissionError(errno.EACCES, "the container has no network that leads outside")
         if self._policies and not policy_holders.may_leave(self._policies, address, port):
             raise PermissionError(errno.EACCES, "a NetworkPolicy denies this egress")
