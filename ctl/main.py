@@ -248,7 +248,8 @@ def main(name: str = "ctl") -> None:
     words = _utf8_arguments()
     imports.fail_after_upgrade()
     __import__("knarr.formats.limits")  # it raises the recursion limit, which a lazy import could do too late
-    if name not in ("kind", "minikube") and not _is_eager(words):  # those two enter namespaces
+    enters_namespaces = name in ("kind", "minikube")
+    if name.startswith("docker") or not (enters_namespaces or _is_eager(words)):
         imports.make_all_lazy()
     if name != "ctl":
         os._exit(exit_code_of(words, program=load(PROGRAMS[name])))

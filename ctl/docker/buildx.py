@@ -19,6 +19,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.docker_format import format_rows, table
 from knarr.formats.units import human_size
+lazy from knarr.cri_runtime.linux.binfmt import architectures
 lazy from knarr.ctl.docker.flags import parse_size
 
 DEFAULT = "default"
@@ -108,17 +109,25 @@ def stop(context: Context, builder: str, name: str = cli.argument(default="")) -
     _find(name or builder)
 
 
-def _platforms(client: Client) -> list[str]:
-    return [f"linux/{client.get('/version')['Arch']}"]
+def _platforms(client: Client, context: Context) -> list[str]:
+    """The engine's platform, followed by those that this host can emulate if the engine is the user's own."""
+    names = [client.get("/version")["Arch"], *(() if context.other_engine else architectures())]
+    return [f"linux/{name}" for name in dict.fromkeys(names)]
 
 
-@engine_command("ls")
+@engine_command("ls", with_context=True)
 def ls(
     client: Client,
+    context: Context,
     form: str = cli.option("--format", default="table", metavar="TEMPLATE", help="Output format: json, or a template."),
 ) -> None:
     """List builders."""
-    node = {"Endpoint": DEFAULT, "Platforms": _platforms(client), "Status": "running", "Version": BUILDKIT_VERSION}
+    node = {
+        "Endpoint": DEFAULT,
+        "Platforms": _platforms(client, context),
+        "Status": "running",
+        "Version": BUILDKIT_VERSION,
+    }
     builders = [
         {"Current": name == _find(), "Driver": "docker", "Name": name, "Nodes": [{"Name": name, **node}]}
         for name in _names()
@@ -132,15 +141,17 @@ def ls(
     cli.echo(table(rows), nl=False)
 
 
-@engine_command("inspect")
+@engine_command("inspect", with_context=True)
 @cli.Implied("--bootstrap", is_flag=True, help=_SAME)
 @builder_option
-def inspect(client: Client, bootstrap: bool, builder: str, name: str = cli.argument(default="")) -> None:
+def inspect(
+    client: Client, context: Context, bootstrap: bool, builder: str, name: str = cli.argument(default="")
+) -> None:
     """Display details of a builder, or of the current one."""
     name = _find(name or builder)
     node = {"Name": name, "Endpoint": DEFAULT, "Status": "running", "BuildKit version": BUILDKIT_VERSION}
     cli.echo(f"Name:   {name}\nDriver: docker\n\nNodes:")
-    for key, value in {**node, "Platforms": ", ".join(_platforms(client))}.items():
+    for key, value in {**node, "Platforms": ", ".join(_platforms(client, context))}.items():
         cli.echo(f"{key + ':':<18}{value}")
 
 

@@ -13,6 +13,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
+type Value = Any
+"""The value of any option. The parser reads a command's annotations, and an alias does not import ``typing``."""
 RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
 

@@ -73,7 +73,7 @@ def _document(context: DockerContext, name: str) -> dict[str, Any]:
         return {**describe_context(name, context.default_host, ""), "TLSMaterial": {}, "Storage": storage}
     host_of(name)
     directory = Path(context_file(name)).parent
-    storage = {"MetadataPath": str(directory), "TLSPath": str(directory.parents[1] / "tls" / directory.name)}
+    storage = {"MetadataPath": str(directory), "TLSPath": str(_tls_directory(name))}
     return {**read_config(context_file(name)), "TLSMaterial": {}, "Storage": storage}
 
 
@@ -122,10 +122,14 @@ def rm(
             raise CtlError(f'context "{name}" is in use, set -f flag to force remove')
         if read_config(docker_config_file()).get("currentContext") == name:
             _make_current("default")
-        for path in (directory, directory.parents[1] / "tls" / directory.name):
+        for path in (directory, _tls_directory(name)):
             with suppress(FileNotFoundError):
                 shutil.rmtree(path)
         cli.echo(name)
+
+
+def _tls_directory(name: str) -> Path:
+    return Path(context_file(name, "tls", ""))
 
 
 def _make_current(name: str) -> None:

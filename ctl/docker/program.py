@@ -50,7 +50,8 @@ class _Docker(Program):
             if any(map(_is_node, arguments[0] if verb == "inspect" else arguments)):
                 words = context.words[context.words.index(context.command_path[0]) :]
                 # The wrapper is a program of its own, because it may have to enter the cluster's namespaces.
-                os.execv(sys.executable, [sys.executable, "-P", "-m", "knarr.ctl.kind.docker_wrapper", "", *words])
+                argv = [sys.executable, "-P", "-m", "knarr.ctl.kind.docker_wrapper", "", *words]
+                os.execve(sys.executable, argv, os.environ)
         return command.run(context, **values)
 
     def help_of(self, path: Sequence[str]) -> str:

@@ -5,13 +5,15 @@ starts that engine if necessary. Any other engine is reached only through Docker
 """
 
 import os
+import sys
 
 from knarr.ctl.client.context import RUNTIME_CHOICES, Context
 from knarr.ctl.client.engine.api import open_connection
 from knarr.ctl.client.images.credentials import docker_config_file, read_config_or_warn
-from knarr.ctl.client.images.docker_contexts import DEFAULT_HOST, host_of
+from knarr.ctl.client.images.docker_contexts import DEFAULT_HOST, context_file, host_of
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
+lazy from knarr.installation.portable import needs_linux
 
 # ruff: noqa: PTH116, PTH120 -- pathlib takes longer to load than most commands run
 
@@ -49,6 +51,7 @@ class DockerContext(Context):
         self.docker_context = self.context_flag or ("" if named_host else variable or str(stored or "")) or "default"
         try:
             if self.docker_context != "default":
+                self.uses_tls |= os.access(context_file(self.docker_context, "tls", ""), os.F_OK)
                 self._select_host(host_of(self.docker_context))
             elif named_host:
                 self._select_host(named_host)
@@ -64,7 +67,9 @@ class DockerContext(Context):
                 vars(self)["state_dir"] = state_dir
             else:
                 self.other_engine = path
-        elif scheme == "tcp" and not (self.uses_tls or os.environ.get("DOCKER_TLS_VERIFY")):
+        elif scheme == "tcp" and not (
+            self.uses_tls or os.environ.get("DOCKER_TLS_VERIFY") or os.environ.get("DOCKER_TLS")
+        ):
             self.other_engine = f"tcp://{address}"
         else:
             protocol = "TLS" if scheme == "tcp" else scheme
@@ -110,6 +115,8 @@ class DockerContext(Context):
         if self.other_engine:
             host = self.listening_engine_socket()
             raise CtlError(f"knarr's built-in client builds only on your own engine, and not on {host}: {REAL_CLIENT}")
+        if sys.platform != "linux":
+            raise CtlError(needs_linux("knarr's Docker engine"))
         return super().ensure_runtime()
 
     def note_other_state_dir(self) -> bool:

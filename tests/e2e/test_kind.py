@@ -3,9 +3,11 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -171,6 +173,12 @@ def test_docker_exec_and_cp_reach_the_files_of_a_node(host):
     """
     assert host.sh(script).splitlines() == ["given", "piped", "variable kind-worker", "given", "read-only 1", "1", "1"]
     assert host.output_of("read", "worker", "busybox cat /0/piped", ["/data/sub"]) == "piped"
+
+
+def test_the_built_in_docker_reaches_a_node_without_the_wrapper(host):
+    docker = shlex.join([sys.executable, "-P", "-c", 'from knarr.ctl.main import main; main("docker")'])
+    assert host.sh(f"echo piped | {docker} -l error exec -i kind-worker sh -c 'cat; hostname'") == "piped\nkind-worker"
+    assert host.sh(f"{docker} port kind-control-plane 6443") == host.sh("docker port kind-control-plane 6443")
 
 
 def test_only_mapped_ports_are_published_and_a_host_port_precedes_the_built_in_ingress(host):

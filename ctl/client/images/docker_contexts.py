@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 DEFAULT_HOST = "unix:///var/run/docker.sock"
 
 
-def context_file(name: str) -> str:
-    """The path of the file that describes a context."""
-    return f"{os.path.dirname(docker_config_file())}/contexts/meta/{sha256(os.fsencode(name)).hexdigest()}/meta.json"
+def context_file(name: str, store: str = "meta", file: str = "meta.json") -> str:
+    """The path of the file that describes a context. The store "tls" has the context's certificates."""
+    return f"{os.path.dirname(docker_config_file())}/contexts/{store}/{sha256(os.fsencode(name)).hexdigest()}/{file}"
 
 
 def host_of(name: str) -> str:

@@ -12,7 +12,7 @@ from knarr.ctl.docker import flags
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing.parser import BOOLEANS
 
-FlagValues = Mapping[str, Any]
+type FlagValues = Mapping[str, Any]
 """The parsed command-line values, keyed by parameter name."""
 
 CONFIG = {

@@ -9,7 +9,7 @@ from knarr.ctl.client.engine import hints
 from knarr.ctl.client.engine.api import Client, path_of
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import PLATFORM, with_proxies
-from knarr.ctl.docker.command import engine_command, for_each_named, names_of
+from knarr.ctl.docker.command import Value, engine_command, for_each_named, names_of
 from knarr.ctl.docker.container.config import config_of, limits_of
 from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
@@ -162,7 +162,7 @@ OPTIONS = (
 @cli.options(*OPTIONS)
 @cli.argument("image")
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
-def create(client: Client, **options: Any) -> None:
+def create(client: Client, **options: Value) -> None:
     """Create a container without starting it, and print its id."""
     cli.echo(create_container(client, options))
 
@@ -219,7 +219,7 @@ def _pull(client: Client, values: dict[str, Any]) -> None:
 @engine_command("update")
 @names_of
 @cli.options(*LIMITS)
-def update(client: Client, names: tuple[str, ...], **options: Any) -> None:
+def update(client: Client, names: tuple[str, ...], **options: Value) -> None:
     """Update the resource limits and restart policy of containers. Other settings are unchanged."""
     if not (changes := limits_of(options)):
         cli.echo("you must provide one or more flags when using this command", err=True)

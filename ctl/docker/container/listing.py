@@ -1,12 +1,10 @@
 """``ctl container ps``, ``port`` and ``inspect``: list containers, their published ports, and their details."""
 
-from typing import Any
-
 from knarr.ctl.client.engine.api import Client, path_of
 from knarr.ctl.client.engine.container_rows import format_address, row_of
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.client.images.docker_config import preference
-from knarr.ctl.docker.command import engine_command, names_of, show_documents, with_template
+from knarr.ctl.docker.command import Value, engine_command, names_of, show_documents, with_template
 from knarr.ctl.docker.prompts import parse_filters
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
@@ -42,7 +40,7 @@ def ps(
         "--format", default="", metavar="TEMPLATE", help="Output format: table, json, or a Go template."
     ),
     sizes: bool = cli.option("-s", "--size", help="Show file sizes."),
-    **options: Any,
+    **options: Value,
 ) -> None:
     """List containers, newest first."""
     parsed = parse_filters(filters, FILTERS)

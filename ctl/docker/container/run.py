@@ -1,13 +1,12 @@
 """Implements ``ctl container run``, ``start``, ``attach`` and ``exec``."""
 
 from functools import partial
-from typing import Any
 
 from knarr.ctl.client.engine import hints, streams
 from knarr.ctl.client.engine.api import Client, path_of
 from knarr.ctl.client.engine.errors import DaemonError
 from knarr.ctl.docker import flags
-from knarr.ctl.docker.command import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
+from knarr.ctl.docker.command import RUN_ERROR_EXIT_CODE, Value, engine_command, for_each_named, names_of
 from knarr.ctl.docker.container.create import OPTIONS, create_container
 from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
@@ -40,7 +39,7 @@ def run(
         metavar="STREAM",
         help="Accepted for compatibility; --detach and --interactive select the streams.",
     ),
-    **options: Any,
+    **options: Value,
 ) -> None:
     """Create and run a container from an image, pulling the image if necessary.
 
@@ -130,7 +129,7 @@ def exec_(
     keys: str,
     detach: bool = cli.option("-d", "--detach", help="Run the command in the background."),
     name: str = cli.argument(metavar="CONTAINER"),
-    **options: Any,
+    **options: Value,
 ) -> None:
     """Run a command in a running container, and exit with its exit code.
 

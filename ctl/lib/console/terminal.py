@@ -17,9 +17,9 @@ import os
 import signal
 import termios
 import tty
+from collections import namedtuple
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple
 lazy import asyncio
 
 from knarr.ctl.lib.console.fd_output import write_all
@@ -29,13 +29,8 @@ __all__ = ["WindowSize", "raw_terminal", "read_input", "window_sizes", "write_al
 
 CHUNK_BYTES = 32 << 10
 """The size of each read from the input. It is small, so that pasted text never delays a key press."""
-
-
-class WindowSize(NamedTuple):
-    """A terminal's size in character cells."""
-
-    width: int
-    height: int
+WindowSize = namedtuple("WindowSize", ["width", "height"])  # NamedTuple would import typing, which is slow
+"""A terminal's size in character cells."""
 
 
 @contextmanager

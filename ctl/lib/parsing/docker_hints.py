@@ -26,7 +26,7 @@ COMMANDS: dict[str, str] = {
     "events": "use 'ctl container events'",
     "images": "use 'ctl image ls'",
     "info": "use 'ctl container system info'",
-    "manifest": "use 'ctl image inspect'; a build for several platforms creates an index",
+    "manifest": "use 'docker manifest', or 'ctl image inspect'; a build for several platforms creates an index",
     "rmi": "use 'ctl image rm'",
     "search": "it is a Docker Hub service: search on its website",
     "system": "use 'ctl container system'",

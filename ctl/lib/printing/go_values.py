@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 
-class Fields(dict[str, Any]):
+class Fields(dict[str, "Any"]):
     """A Go map in which missing keys are allowed. The ``index`` function returns ``zero`` for a missing key."""
 
     zero: object = None
@@ -30,7 +30,7 @@ class NilMap(Fields):
     """An empty map that is ``null`` in JSON."""
 
 
-class NilList(list[Any]):
+class NilList(list["Any"]):
     """An empty list that is ``null`` in JSON."""
 
 

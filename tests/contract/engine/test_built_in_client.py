@@ -26,7 +26,9 @@ IMAGES = [
     "docker ps --tree",
     "docker info | sed -n '/^Server:/,/^ Cgroup Version/p'; docker version -f '{{.Server.APIVersion}}'",
 ]
-REGISTRY = [
+BUILDS_AND_REGISTRY = [
+    "mkdir -p empty && echo 'FROM base' | docker build -t app:2 -f - empty",
+    "docker buildx inspect | sed '/^Last Activity/d; /^Labels/Q'; docker buildx ls; docker context ls -q",
     "docker login -u me -p pass:word $REGISTRY",
     "docker tag base $REGISTRY/one && docker push -q $REGISTRY/one && docker push $REGISTRY/one",
     "docker rmi $REGISTRY/one && docker pull $REGISTRY/one && docker pull -q $REGISTRY/one:latest",
@@ -43,12 +45,12 @@ REGISTRY = [
     "docker buildx imagetools inspect --raw $REGISTRY/list:1",
     "docker buildx imagetools inspect --format '{{json .Manifest.Digest}}' $REGISTRY/list:1",
 ]
-LONG_SAMPLE = generate(chosen_seed(2), 30)[2:]
+LONG_SAMPLE = generate(chosen_seed(2), 30)[1:]
 CASES = [
-    ("own", IMAGES),
+    pytest.param("own", IMAGES, marks=pytest.mark.long),
     ("other", IMAGES),
-    ("own", REGISTRY),
-    *(("own", case) for case in generate(2, 2)),
+    ("own", BUILDS_AND_REGISTRY),
+    *(("own", case) for case in generate(2, 1)),
     *(pytest.param(kind, case, marks=pytest.mark.long) for kind in ("own", "other") for case in LONG_SAMPLE),
 ]
 if SEED:
@@ -67,7 +69,7 @@ def engine(make_node, tmp_path_factory, registry):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.needs("docker", "ps")
+@pytest.mark.needs("docker", "ps", f"{PLUGINS}/docker-buildx")
 @pytest.mark.parametrize(("kind", "commands"), CASES)
 def test_both_clients_have_the_same_output_and_exit_codes(engine, registry, tmp_path, kind, commands):
     """With the kind "other", the built-in client does not know the state directory, and has only Docker's API."""

@@ -124,6 +124,12 @@ def test_an_unusable_engine_is_an_error(docker, home, flags, text, command):
     assert not (home / "state").exists()
 
 
+def test_a_context_with_certificates_is_never_used_without_tls(docker):
+    docker("context create far --docker host=tcp://name.invalid")
+    Path(docker("context inspect far -f {{.Storage.TLSPath}}")).mkdir(parents=True)
+    assert "with TLS" in docker("-c far ps", 1)
+
+
 def test_flags_come_before_variables_and_variables_before_the_stored_context(docker):
     for name in ("stored", "variable", "flag"):
         docker(f"context create {name} --docker host=unix:///{name}")
