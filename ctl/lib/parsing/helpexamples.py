@@ -92,6 +92,8 @@ config delete-context tester
 config delete-user ann
 config delete-cluster old
 auth whoami
+auth reconcile -f roles.yaml
+proxy --port 8001
 certificate approve ann
 certificate deny ann
 certificate revoke ann
@@ -228,6 +230,7 @@ store snapshot restore store.db --data-dir restored
 version --client
 plugin list
 options
+help create secret tls
 """
 """Example command lines for help pages, without the leading ``ctl``.
 

@@ -438,6 +438,7 @@ NOT_COMPARED = {
     "run --tty": "needs a container",
     "run --attach": "needs a container",
     "run --replicas": "only ctl has it",
+    "run --generator": "only ctl has it",
     "scale --field-selector": "only ctl has it",
     "set --field-selector": "only ctl has it",
 }
