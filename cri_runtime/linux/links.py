@@ -245,10 +245,10 @@ class Route:
     """Whether the kernel created the route for an address of the device."""
 
 
-def parse_route(message: Message) -> Route | None:
-    """Decode an RTM_NEWROUTE message. Return None for default routes and non-IP routes."""
-    family, length, _, _, _, protocol = message.payload[:6]
-    attrs = parse_attrs(message.payload[12:])
+def parse_route(payload: bytes) -> Route | None:
+    """Decode the payload of an RTM_NEWROUTE. Return None for default routes and non-IP routes."""
+    family, length, _, _, _, protocol = payload[:6]
+    attrs = parse_attrs(payload[12:])
     if family not in FAMILIES.values() or RTA_DST not in attrs:
         return None
     device = int.from_bytes(attrs.get(RTA_OIF, b""), sys.byteorder)

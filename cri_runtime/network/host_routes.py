@@ -9,6 +9,7 @@ import json
 import logging
 import socket
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from knarr.cri_runtime.linux import links
@@ -23,12 +24,14 @@ ADDRESS = "\0knarr-host-routes"
 TIMEOUT_S = 5.0
 SHORTEST_PREFIX = 8
 """Routes with a shorter prefix count as default routes, because a VPN may split the default route into two /1s."""
+_parse = lru_cache(4096)(links.parse_route)
+"""Each Docker network adds three routes, which are read again for every new network."""
 
 
 def read() -> list[links.Route]:
     """Return the routes in all tables of this thread's network namespace, except for default routes. Raises OSError."""
     with Netlink() as kernel:
-        routes = filter(None, map(links.parse_route, kernel.request(links.dump_routes())))
+        routes = filter(None, (_parse(message.payload) for message in kernel.request(links.dump_routes())))
     return [route for route in routes if route.is_connected or route.destination.prefixlen >= SHORTEST_PREFIX]
 
 

@@ -24,6 +24,7 @@ forwarding. That bridge's packets pass the guard, and forwarding stays on after 
 import asyncio
 import errno
 import fcntl
+import os
 import re
 import socket
 import struct
@@ -40,6 +41,7 @@ from knarr.linux.firewall import marks, ruleset
 from knarr.linux.firewall.kernel import pod_bridges
 from knarr.linux.firewall.plan import TABLE_PREFIX
 from knarr.linux.netlink import NETLINK_ROUTE, RECEIVE_BYTES, Netlink, Request, parse_attrs, split
+from knarr.linux.paths import Held
 
 
 class Family(NamedTuple):
@@ -50,7 +52,7 @@ class Family(NamedTuple):
 
     def is_set(self, device: str) -> bool:
         """Whether ``forwarding`` is set for a device, or for ``all`` or ``default``."""
-        return _read(self.devices / device / "forwarding") == "1"
+        return _read(f"{self.devices}/{device}/forwarding") == "1"
 
     def set(self, device: str, is_on: bool) -> None:
         """Set the ``forwarding`` sysctl of a device. Raises OSError."""
@@ -58,7 +60,7 @@ class Family(NamedTuple):
 
     def names(self) -> list[str]:
         """Return ``default``, followed by the names of all network devices."""
-        return ["default", *(path.name for path in self.devices.iterdir() if path.name not in ("all", "default"))]
+        return ["default", *(name for name in os.listdir(self.devices) if name not in ("all", "default"))]
 
 
 IPV4 = Family("knarr_turned_on_forwarding", Path("/proc/sys/net/ipv4/conf"))
@@ -112,13 +114,13 @@ class Forwarding:
         tables = self._tables
         with _lock():
             comments = _read_guard(family, tables)
-            users = _find_users(tables)
             record = self._record if comments is None else _parse_record(comments)
             if family.is_set("all") and (record is None or _is_taken_over(family, record)):
                 self._record = None
                 if comments is not None:
                     _delete_table(tables, family.table)
                 return False
+            users = _find_users(tables)
             record = record or _observe(family, users)
             if users.has_external and family is IPV4:
                 record = replace(record, is_host_wide=True)
@@ -173,7 +175,8 @@ def _find_users(tables: Netlink) -> Users:
     bridges = sorted(name.removeprefix(TABLE_PREFIX) for name in names if name.startswith(TABLE_PREFIX))
     devices = (device for bridge in bridges for device in (bridge, f"{bridge}h"))  # and the link to its host network
     has_external = any(name.startswith(EXTERNAL_PREFIX) for name in names)
-    return Users([device for device in devices if (IPV4.devices / device).exists()], has_external)
+    existing = {*IPV4.names()}
+    return Users([device for device in devices if device in existing], has_external)
 
 
 def _has_ipv6_address(devices: list[str]) -> bool:
@@ -199,9 +202,10 @@ def _observe(family: Family, users: Users) -> Record:
 # --- the sysctls -----------------------------------------------------------------------------------------------------
 
 
-def _read(sysctl: Path) -> str:
-    with suppress(FileNotFoundError):  # pods and their devices can disappear at any time
-        return sysctl.read_text().strip()
+def _read(sysctl: Path | str) -> str:
+    # Pods and their devices can disappear at any time. This runs for each device, so it avoids Python's file objects.
+    with suppress(FileNotFoundError), Held(os.open(sysctl, os.O_RDONLY)) as fd:
+        return os.read(fd, 64).decode().strip()
     return ""
 
 

@@ -7,6 +7,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any, TypedDict, cast
 
@@ -43,6 +44,8 @@ SWARM_ONLY = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
     "and try again."
 )
+_parse_subnet = lru_cache(4096)(ip_network)
+"""The subnets of all networks are needed for every new network."""
 
 
 class Pool(TypedDict, total=False):
@@ -94,7 +97,7 @@ class Network:
     @property
     def subnets(self) -> list[Prefix]:
         """The subnet of each pool."""
-        return [ip_network(pool["Subnet"]) for pool in self.pools]
+        return [_parse_subnet(pool["Subnet"]) for pool in self.pools]
 
     @property
     def kernel(self) -> UserNetwork:
@@ -264,4 +267,12 @@ def free_subnet(version: int, id: str, used: Sequence[Prefix]) -> Prefix:
 
 def overlap(subnet: Prefix, others: Sequence[Prefix]) -> Prefix | None:
     """The first of ``others`` that shares addresses with ``subnet``."""
-    return next((other for other in others if other.version == subnet.version and other.overlaps(subnet)), None)
+    first, last = int(subnet.network_address), int(subnet.broadcast_address)
+    for other in others:  # comparing numbers is several times as fast as ``overlaps``
+        if (
+            int(other.network_address) <= last
+            and first <= int(other.broadcast_address)
+            and other.version == subnet.version
+        ):
+            return other
+    return None
