@@ -62,6 +62,8 @@ def on_pods(kind: str, commit: str, create_image: str, script: str) -> Iterator[
     with OldHost(kind) as host:
         try:
             old = f"env PYTHONPATH={releases.unpack(commit, host.home / 'release')} PYTHONWARNINGS= ctl"
+            if commit != releases.PREVIOUS:  # it runs no pods with ptrace, so the node changes to ptrace afterward
+                old = old.replace("env", "env KNARR_ISOLATION=", 1)
             shop = Directory(host, host.home / "shop")
             db = {"build": ".", "command": ["sh", "-c", script], "volumes": ["my_data:/named"], "ports": ["8600:5432"]}
             db["healthcheck"] = {"test": "true", "interval": "1s"}
@@ -164,7 +166,7 @@ def test_postgresql_keeps_its_rows(kind: str, command: str, commit: str) -> None
     with on_pods(kind, commit, POSTGRES_IMAGE, SERVE) as (shop, old):
         query(f"{old} exec deployment/db --", "create table orders as select 'tea'")
         before = read(shop, f"{old} exec deployment/db --")
-        shop.sh("ctl upgrade" if commit == releases.PREVIOUS else "ctl down")
+        shop.sh("ctl upgrade" if commit == releases.PREVIOUS else "KNARR_ISOLATION= ctl down")
         if command == "dev":
             shop.sh("ctl up")
             with shop.running("ctl dev") as output:

@@ -1,6 +1,7 @@
-"""Pod annotations that ``ctl dev`` uses to request Docker behavior that a pod spec cannot express.
+"""Pod annotations that request Docker behavior that a pod spec cannot express.
 
-Only knarr's kubelet honors these annotations.
+Only knarr's kubelet honors these annotations. ``ctl compose convert`` sets ``FILL_VOLUMES`` and ``NETWORK``. The others
+are on the pods on which knarr 0.10 or earlier ran a Compose project, which keep running until the project is moved.
 """
 
 KEEP_COMPLETED = "knarr.dev/keep-completed"

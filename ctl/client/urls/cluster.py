@@ -55,9 +55,8 @@ def _has_loopback_node_ports(state_dir: Path) -> bool:
 class ClusterObject:
     """A Service, Ingress, Gateway or route whose URLs are being looked up.
 
-    ``server`` is the API server's host, which is used if the nodes cannot be listed. ``is_local`` says whether ctl runs
-    on the cluster's host. ``runtime`` is the first node's CRI endpoint, if known. ``state_dir`` is the cluster's
-    state directory, if it has one on this host.
+    ``server`` is the API server's host, which is used if the nodes cannot be listed. ``runtime`` is the first node's
+    CRI endpoint, if known. ``state_dir`` is the cluster's state directory, if it has one on this host.
     """
 
     def __init__(
@@ -66,7 +65,6 @@ class ClusterObject:
         kind: Kind,
         key: str,
         server: str,
-        is_local: bool = True,
         runtime: str = "",
         state_dir: Path | None = None,
     ) -> None:
@@ -76,7 +74,6 @@ class ClusterObject:
         self._kind = kind
         self._key = key
         self._server = server
-        self._is_local = is_local
         self._invalid_reference = ""
 
     async def targets(self) -> list[Target]:

@@ -171,7 +171,7 @@ async def object_urls(
         if state_dir and kind.native == "Service" and (request_dir := report_dir or proxy_request_dir(state_dir)):
             await withdraw_stale_requests(client, request_dir)
         runtime = context.runtime_endpoint if context.is_own_cluster() else ""
-        subject = ClusterObject(client, kind, f"{namespace}/{name}", host, not is_remote, runtime, state_dir)
+        subject = ClusterObject(client, kind, f"{namespace}/{name}", host, runtime, state_dir)
         advice = "For details, run: " + why_command(f"{kind.singular}/{name}", namespace, context)
         return await wait_for_urls(
             subject,

@@ -128,6 +128,12 @@ compose kill -s HUP web
 compose rm -f
 compose port web 80
 compose ls
+compose images
+compose volumes db
+compose top
+compose stats --no-stream
+compose events --json
+compose attach web
 container create --name web -p 8080:8080 kubia:v1
 container start web
 container ps -a

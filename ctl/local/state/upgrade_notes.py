@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
+from knarr.containers.dev_projects import read_records
 from knarr.ctl.local.state.isolation import ptrace_marker
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.host_access import is_localhost_exported
@@ -235,6 +236,11 @@ NOTES = (
         _uses_ptrace_as_root,
         "as on Docker, a container's user may be denied a write to root's directory: run 'chown -R UID:GID' on each "
         "bind mount and hostPath that such a user writes to",
+    ),
+    Note(
+        "A Compose project always runs on the engine",
+        lambda layout: bool(read_records(layout.state_dir)),
+        "the next 'ctl dev' or 'ctl compose up' of a project that is on pods stops them, and copies their data",
     ),
 )
 

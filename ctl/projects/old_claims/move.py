@@ -113,7 +113,8 @@ def _connected(context: Context) -> Iterator[Client]:
 
 def _list(cluster: Client, kind: Any, identity: str, record: Record) -> list[Any]:
     """Return a project's objects of one kind that were converted from a Compose file."""
-    page = run_blocking(cluster.list(kind, record.namespace, label_selector=f"{PROJECT_LABEL}={identity},{PART_OF}"))
+    selector = f"{PROJECT_LABEL}={identity},{PART_OF}={object_name(record.name)}"
+    page = run_blocking(cluster.list(kind, record.namespace, label_selector=selector))
     return [obj for obj in page.items if not is_deleting(obj)]
 
 
@@ -266,8 +267,7 @@ class _Move:
                 fail(f"the pod {name} has not stopped: see '{suggest('ctl why')} pod/{name} {self._flags}'")
             time.sleep(POLL_S)
         for obj in others:  # the pods may need them to shut down
-            if obj.metadata.labels[PART_OF] == object_name(self._record.name):
-                self._delete(obj)
+            self._delete(obj)
 
     def _find_pods(self, claims: set[str]) -> list[Pod]:
         """Return the project's Compose pods, and any other pod that uses one of the claims."""

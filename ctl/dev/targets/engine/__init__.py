@@ -1,1 +1,1 @@
-"""Runs a Compose project under ``ctl dev`` on the Compose engine instead of on pods."""
+"""Runs a Compose project under ``ctl dev`` on the Compose engine."""
