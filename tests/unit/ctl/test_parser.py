@@ -10,9 +10,9 @@ import pytest
 from knarr.ctl.client.command import dry_run
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.parsing.cli import Command, Group
+from knarr.ctl.lib.parsing.cli import Command, Group, load
 from knarr.ctl.lib.parsing.parser import HelpRequested, UsageError, read
-from knarr.ctl.main import ROOT
+from knarr.ctl.main import PROGRAMS, ROOT
 
 
 @cli.command(usage_code=125)
@@ -136,7 +136,8 @@ def walk_commands(group: Group) -> Iterator[Command]:
 
 
 def test_every_command_can_be_reached() -> None:
-    reached = {*walk_commands(ROOT)}
+    roots = (ROOT, *(load(location).root for location in PROGRAMS.values()))
+    reached = {command for root in roots for command in walk_commands(root)}
     modules = [module for name, module in sys.modules.items() if name.startswith("knarr.ctl.")]
     commands = {value for module in modules for value in vars(module).values() if isinstance(value, Command)}
     assert {command.name for command in commands - reached} == set()
