@@ -40,7 +40,6 @@ SECTIONS = {
     },
     "Develop": {
         "dev": ("knarr.ctl.dev.command:dev", "Build and deploy an app, and update it when you save a file"),
-        "intercept": ("knarr.ctl.intercept.command:intercept", "Run a program of this host in a workload's place"),
         "url": ("knarr.ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
     },
     "Docker": {
@@ -65,6 +64,7 @@ SECTIONS = {
         "history": ("knarr.ctl.insight.history:history", "Show who changed what, and when"),
         "undo": ("knarr.ctl.insight.undo:undo", "Revert the last change"),
         "metrics": ("knarr.ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
+        "intercept": ("knarr.ctl.intercept.command:intercept", "Run a program of this host in a workload's place"),
         "enter": ("knarr.ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
         "cri": ("knarr.ctl.crictl.commands:cri", "Inspect and control the runtime, with crictl's commands"),
         "store": ("knarr.ctl.admin.store:store", "Read and write the etcd store"),

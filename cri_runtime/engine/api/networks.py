@@ -147,9 +147,9 @@ def _subnet_statuses(network: Network, networks: Networks) -> JsonObject:
 def _visible_pools(request: web.Request, network: Network) -> list[JsonObject]:
     """Return a network's subnets and their gateways, as the API reports them. See ``gateways.py`` for the exception."""
     if network.name != BRIDGE or not gateways.is_misleading():
-        return [*network.pools]
+        return [{**pool} for pool in network.pools]
     if gateways.needs_localhost(request):
-        return [pool | {"Gateway": gateways.LOCALHOST} for pool in network.pools]
+        return [{**pool, "Gateway": gateways.LOCALHOST} for pool in network.pools]
     # Testcontainers for Rust does not identify itself. Without a gateway, it connects to localhost.
     return [{name: value for name, value in pool.items() if name != "Gateway"} for pool in network.pools]
 
