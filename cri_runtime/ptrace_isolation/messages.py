@@ -14,6 +14,7 @@ from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, S
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     MESSAGE_BYTES,
     for_each_message,
+    headers_of,
     pack,
     parse,
     real_name,
@@ -90,7 +91,7 @@ class MessagingSockets(RoutedSockets):
         kind = yield from type_of(thread, fd, known)
         if kind == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
             # The kernel would bind the socket to all of the host's addresses, where other hosts could send to it.
-            name = yield from real_name(thread, fd)
+            name = yield from real_name(thread, fd, known)
             if (local := parse(name)) and not local[1]:
                 yield from self._bind(thread, fd, known, name, *local)
         translated = yield from self._destination(thread, fd, stack, data, None, choice)
@@ -105,8 +106,7 @@ class MessagingSockets(RoutedSockets):
 
     def sendmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
         header = memory.read(thread.tid, message, MESSAGE_BYTES)
-        needs_translation = all(_NAME.unpack_from(header)) or control_messages.needs_translation(thread, header)
-        return self._send(thread, fd, header, flags) if needs_translation else None
+        return self._send(thread, fd, header, flags) if _needs_translation(thread, header) else None
 
     def _send(self, thread: Thread, fd: int, header: bytes, flags: int) -> Steps:
         with ExitStack() as stack:
@@ -129,11 +129,14 @@ class MessagingSockets(RoutedSockets):
             translated = ancillary.to_send(translated, recipient[0] == LOCALHOST_6)
         return header if translated == messages else control_messages.with_messages(thread, header, translated)
 
-    def sendmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
+    def sendmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps | None:
         def send(_number: int, message: int) -> Steps:
             return self._send(thread, fd, memory.read(thread.tid, message, MESSAGE_BYTES), flags)
 
         self._known(thread, fd)  # refuses a descriptor that is not a socket, even if there are no messages
+        with suppress(OSError):  # the messages before an unreadable one must still be sent
+            if not any(_needs_translation(thread, header) for header in headers_of(thread, messages, count)):
+                return None  # as when glibc sends its two DNS queries
         return for_each_message(thread, messages, count, send)
 
     def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
@@ -209,3 +212,7 @@ class MessagingSockets(RoutedSockets):
             if shown != data:  # Go looks for a zero byte instead of using the length, so erase the real address
                 memory.write(thread.tid, address, shown.ljust(len(data), b"\0")[:room])
                 memory.write(thread.tid, size, LENGTH.pack(len(shown)))
+
+
+def _needs_translation(thread: Thread, header: bytes) -> bool:
+    return all(_NAME.unpack_from(header)) or control_messages.needs_translation(thread, header)

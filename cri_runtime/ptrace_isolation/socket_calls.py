@@ -1,11 +1,17 @@
-"""Encodes socket addresses, and makes a thread execute socket calls. The functions raise OSError."""
+"""Encodes socket addresses, and makes a thread execute socket calls. The functions raise OSError.
 
+Each call that a thread executes costs two or three ptrace stops. The frequent calls that prepare a socket are therefore
+made by the tracer on a copy of the descriptor, if the host allows such copies. Docker's default profile does not.
+"""
+
+import ctypes
 import errno
+import functools
 import os
 import socket
 import struct
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, Socket
 from knarr.cri_runtime.syscalls import memory
@@ -14,7 +20,10 @@ from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import compat
 from knarr.linux.constants import O_PATH, SO_DOMAIN
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
 from knarr.network.loopback.addresses import LOCALHOST, Endpoint
 
 INET, INET6 = (struct.pack("=H", family) for family in (socket.AF_INET, socket.AF_INET6))
@@ -23,6 +32,7 @@ MESSAGE_BYTES = 56
 _BATCHED_MESSAGE_BYTES, _MESSAGES_MAX = 64, 1024
 _UNSPECIFIED = bytes(2)
 _MAPPED = bytes(10) + b"\xff\xff"
+_TYPES = {b"TCP": socket.SOCK_STREAM, b"UDP": socket.SOCK_DGRAM}
 
 
 def parse(data: bytes) -> Endpoint | None:
@@ -61,6 +71,10 @@ def set_option(thread: Thread, fd: int, level: int, option: int, value: bytes) -
 
 def type_of(thread: Thread, fd: int, known: Socket) -> Steps:
     """Return a socket's type, such as SOCK_STREAM."""
+    if not known.type:
+        with suppress(OSError):  # gVisor lacks this attribute
+            protocol = os.getxattr(f"/proc/{thread.tid}/fd/{fd & INT}", "system.sockprotoname")
+            known.type = _TYPES.get(protocol.rstrip(b"\0").removesuffix(b"v6"), 0)
     known.type = known.type or (yield from get_option(thread, fd, socket.SO_TYPE))
     return known.type
 
@@ -68,6 +82,37 @@ def type_of(thread: Thread, fd: int, known: Socket) -> Steps:
 def call_with(thread: Thread, name: str, fd: int, data: bytes) -> Steps:
     """Execute bind(2) or connect(2) with the socket address ``data``."""
     return (yield name, fd, thread.scratch.put(data), len(data))
+
+
+def bind_for(thread: Thread, fd: int, known: Socket, data: bytes) -> Steps:
+    """Bind a client's socket to an IP address that the tracer has chosen."""
+    result = call_on_copy(thread, fd, known, "bind", data, len(data))
+    return (yield from call_with(thread, "bind", fd, data)) if result is None else result
+
+
+def call_on_copy(thread: Thread, fd: int, known: Socket, name: str, *args: object) -> int | None:
+    """Make a call in the tracer, and return its result or negative errno. Return None if the thread must make it."""
+    if not _may_copy():
+        return None
+    try:
+        with Held(compat.pidfd_open(thread.identity.pid)) as process:
+            copy = syscall("pidfd_getfd", process, fd & INT, 0)
+    except OSError:  # for example, the process's first thread has exited
+        return None
+    try:  # a thread may have a descriptor table of its own
+        return syscall(name, copy, *args) if os.fstat(copy).st_ino == known.inode else None
+    except OSError as err:
+        return -(err.errno or errno.EIO)
+    finally:
+        os.close(copy)
+
+
+@functools.cache
+def _may_copy() -> bool:
+    with suppress(OSError), Held(compat.pidfd_open(os.getpid())) as process:
+        os.close(syscall("pidfd_getfd", process, process, 0))
+        return True
+    return False
 
 
 def report(thread: Thread, data: bytes, address: int, size: int) -> None:
@@ -101,11 +146,20 @@ def with_family(thread: Thread, fd: int, data: bytes) -> Injection[bytes]:
     return data
 
 
-def real_name(thread: Thread, fd: int) -> Injection[bytes]:
+def real_name(thread: Thread, fd: int, known: Socket) -> Injection[bytes]:
     """Return the address to which a socket is bound on the host."""
+    name, size = ctypes.create_string_buffer(ADDRESS_BYTES), ctypes.c_int(ADDRESS_BYTES)
+    if call_on_copy(thread, fd, known, "getsockname", name, ctypes.byref(size)) == 0:
+        return name.raw
     buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
     yield "getsockname", fd, buffer, thread.scratch.put(LENGTH.pack(ADDRESS_BYTES))
     return memory.read(thread.tid, buffer, ADDRESS_BYTES)
+
+
+def headers_of(thread: Thread, messages: int, count: int) -> list[bytes]:
+    """Return the ``struct msghdr`` of each message of sendmmsg(2)."""
+    data = memory.read(thread.tid, messages, size := min(count & INT, _MESSAGES_MAX) * _BATCHED_MESSAGE_BYTES)
+    return [data[start : start + MESSAGE_BYTES] for start in range(0, size, _BATCHED_MESSAGE_BYTES)]
 
 
 def for_each_message(thread: Thread, messages: int, count: int, transfer: Callable[[int, int], Steps]) -> Steps:

@@ -17,6 +17,8 @@ from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     INET,
     INET6,
+    bind_for,
+    call_on_copy,
     call_with,
     get_option,
     pack,
@@ -199,11 +201,11 @@ class RoutedSockets:
         """Find the port of a UDP client on the host, by which a receiver can tell its pod. Bind it if needed."""
         if known.on_host or known.real_port:
             return
-        name = yield from real_name(thread, fd)
+        name = yield from real_name(thread, fd, known)
         if parse(name) and not any(name[2:4]):
             is_isolated = self._network.is_isolated()
-            yield from call_with(thread, "bind", fd, pack(name, LOCALHOST, 0) if is_isolated else name)
-            name = yield from real_name(thread, fd)
+            yield from bind_for(thread, fd, known, pack(name, LOCALHOST, 0) if is_isolated else name)
+            name = yield from real_name(thread, fd, known)
             known.source = parse(name) if is_isolated else None
         known.real_port = int.from_bytes(name[2:4]) if parse(name) else 0
 
@@ -269,7 +271,7 @@ class RoutedSockets:
         if not is_stream and known.sharing and not compat.IS_GVISOR:
             return (yield from self._bind_shared(thread, fd, known, data, ip, port))
         # Leave it to the kernel to refuse a socket that has a port already, or that has another family.
-        if is_stream and (yield from real_name(thread, fd)).startswith(data[:2] + bytes(2)):
+        if is_stream and (yield from real_name(thread, fd, known)).startswith(data[:2] + bytes(2)):
             if port:
                 network.promise(ip, port, known, lambda: open_sockets(thread.table))
             if not (ip.startswith("127.") or ip == LOCALHOST_6):
@@ -417,11 +419,11 @@ class RoutedSockets:
         promised_port = int.from_bytes(known.local[2:4])
         for attempt in range(_BIND_TRIES):
             source = network.source_for(ip, 0 if attempt else promised_port)
-            result = yield from call_with(thread, "bind", fd, pack(like, *source))
+            result = yield from bind_for(thread, fd, known, pack(like, *source))
             if result != -errno.EADDRINUSE:
                 break
         if result == 0 and network.is_host:
-            known.source = parse((yield from real_name(thread, fd)))
+            known.source = parse((yield from real_name(thread, fd, known)))
             known.local = pack(like, network.own_address(ip), known.source[1] if known.source else 0)
         elif result == 0:
             known.source, known.is_bind_deferred = source, False
@@ -431,6 +433,9 @@ class RoutedSockets:
     def report_name(self, thread: Thread, call: str, fd: int, address: int, size: int, *_: int) -> Steps:
         """Handle getsockname(2) or getpeername(2)."""
         known = self._known(thread, fd)
+        if call == "getsockname" and known.local and not known.is_bind_deferred:
+            report(thread, known.local, address, size)
+            return 0
         buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
         length = thread.scratch.put(LENGTH.pack(ADDRESS_BYTES))
         if (result := (yield call, fd, buffer, length)) == 0:
@@ -439,7 +444,7 @@ class RoutedSockets:
                 data = known.peer or self._shown(data)
             # Report the address that the container has bound, unless that address is out of date. It is out of date if
             # the tracer deferred the bind(2) call, and connect(2) has since given the socket a port.
-            elif known.local and not (known.is_bind_deferred and any(data[2:4])):
+            elif known.local and not any(data[2:4]):
                 data = known.local
             elif (local := parse(data)) and not self._network.is_host:
                 # The kernel has chosen one of the host's IP addresses as the source. Report the container's IP address
@@ -465,7 +470,9 @@ class RoutedSockets:
 
 def _set_ip_options(thread: Thread, fd: int, known: Socket, options: bytes) -> Injection[None]:
     if known.options != options:
-        yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
+        option = socket.IPPROTO_IP, accounts.IP_OPTIONS
+        if call_on_copy(thread, fd, known, "setsockopt", *option, options, len(options)) != 0:
+            yield from set_option(thread, fd, *option, options)
         known.options = options
 
 

@@ -72,6 +72,7 @@ PASSWORD = "password"
 """The key in the address table for the secret that authenticates UDP datagrams (see ``accounts.py``)."""
 NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with ptrace"
 _SITE_TRIES = 100
+_ADDRESSES_BYTES_MAX = 1 << 16
 
 
 def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
@@ -194,10 +195,13 @@ class Address:
 def read_addresses(netns: str | os.PathLike[str]) -> list[Address]:
     """Return a pod's addresses, starting with the one that has the default route. Raises OSError."""
     try:
-        with open(f"{netns}/{ADDRESSES}", "rb") as file:
-            rows = [line.split() for line in file.read().decode().splitlines()]
+        fd = os.open(f"{netns}/{ADDRESSES}", os.O_RDONLY)  # each connection reads it, and ``open`` is much slower
     except FileNotFoundError:
         return []
+    try:
+        rows = [line.split() for line in os.read(fd, _ADDRESSES_BYTES_MAX).decode().splitlines()]
+    finally:
+        os.close(fd)
     found = [Address(ip, int(length), gateway, kind == "internal") for ip, length, gateway, kind in rows]
     return sorted(found, key=lambda address: address.is_internal)
 
