@@ -225,8 +225,9 @@ def test_a_running_container_follows_a_new_proxy_and_survives_a_restart_of_the_r
 def test_pods_get_the_proxy_as_far_as_their_policies_allow(box: Sandbox) -> None:
     box.ctl("up")
     inside = {"to": [{"namespaceSelector": {}}]}
-    outside = {"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}], "ports": [{"port": 443}]}
-    for name, rules in {"pod-inside": [inside], "pod-https": [inside, outside], "pod-denied": []}.items():
+    outside = {"to": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}}], "ports": [{"port": 443}]}
+    almost = {"to": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["203.0.113.0/24"]}}]}  # the proxy might connect there
+    for name, rules in {"pod-inside": [inside, almost], "pod-https": [inside, outside], "pod-denied": []}.items():
         spec = {"podSelector": {"matchLabels": {"app": name}}, "policyTypes": ["Egress"], "egress": rules}
         box.create("NetworkPolicy", name, spec)
         box.create_pod(name)

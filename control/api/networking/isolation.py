@@ -24,6 +24,8 @@ from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyPort
 
 PORT_MAX = 65535
+_PRIVATE = ("10.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16")
+_PUBLIC = ranges.invert(ranges.union(span for cidr in _PRIVATE for span in ranges.network(cidr)))
 
 Spans = tuple[tuple[int, int], ...]
 """A tuple of inclusive (first, last) port ranges."""
@@ -88,12 +90,15 @@ class Isolation:
         return source not in self.egress or self._allows_egress(self.egress[source], target, protocol, port)
 
     def outside_ports(self) -> dict[int, list[tuple[int, int]]]:
-        """Return the TCP port ranges that each pod in ``egress`` may reach at more than half of all IPv4 addresses."""
+        """Return the TCP port ranges that each pod in ``egress`` may reach at every public IPv4 address.
+
+        An HTTP proxy resolves names itself, so a rule with an exception could not be enforced for its clients.
+        """
         ports = {
             place: [
                 (opening.first, opening.last)
                 for opening in self.openings[place]
-                if opening.protocol in ("", "TCP") and sum(last - first for first, last in opening.peers) > 1 << 31
+                if opening.protocol in ("", "TCP") and not ranges.without(_PUBLIC, opening.peers)
             ]
             for place in self._senders
         }
