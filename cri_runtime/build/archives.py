@@ -67,7 +67,7 @@ def decompress(file: BinaryIO | ChunkReader) -> BinaryIO:
     if head.startswith(magic.BZIP2) and not is_header(head):  # a plain archive starts with a file name
         return cast(BinaryIO, bz2.BZ2File(file))
     if head.startswith(magic.XZ):
-        return cast(BinaryIO, lzma.LZMAFile(file))
+        return cast(BinaryIO, lzma.LZMAFile(cast(BinaryIO, file)))
     return cast(BinaryIO, file)
 
 

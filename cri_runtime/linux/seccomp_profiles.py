@@ -6,6 +6,7 @@ EPERM, or with ENOSYS if they are newer than the profile. This module is pure (i
 
 import re
 from collections.abc import Set
+from functools import lru_cache
 from typing import Any
 
 from knarr.cri_runtime.linux import bpf
@@ -136,6 +137,7 @@ def default_profile(capabilities: Set[str]) -> Profile:
     return Profile(DENY, tuple(rules), tuple(ABIS.values()))
 
 
+@lru_cache(32)  # compiling takes a quarter of the CPU time that the runtime needs for a container
 def default_program(capabilities: frozenset[str], machine: str) -> bytes:
     """Compile the default seccomp profile to BPF."""
     return bpf.assemble(default_profile(capabilities & BY_CAPABILITY.keys()), machine)

@@ -151,11 +151,13 @@ def _merge(old: Any, value: Any, schema: Any, path: str | None) -> Any:
     if kind is list:
         return _merge_list(old if isinstance(old, list) else [], value, schema[0], path)
     merged = dict(old) if isinstance(old, dict) else {}
-    fields = {_fold(name): name for name in schema} if isinstance(schema, dict) else {}
+    fields: dict[str, str] = {}
     for key, item in value.pairs if isinstance(value, _Repeating) else value.items():
         if isinstance(schema, Map):
             merged[key] = _merge(None, item, schema.values, path)
         else:
+            if not (fields or key in schema):  # most clients spell every name exactly
+                fields = {_fold(name): name for name in schema}
             name = key if key in schema else fields.get(_fold(key), key)
             merged[name] = _merge(merged.get(name), item, schema.get(name, object), path and name)
     return merged
