@@ -7,7 +7,6 @@ import shutil
 import subprocess
 import tarfile
 import time
-import zipfile
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -29,43 +28,17 @@ ISOLATIONS = {"namespaces": "", "ptrace": " (ptrace)"}
 ABOUT_PTRACE = 'The rows marked "ptrace" are for [a host without namespaces](../test/sandboxes.md).'
 PACKAGES = ("git", "openssh-client", "redis-server")
 """Git has many files, and the scripts of the other two packages create accounts and give files to them."""
-TOOLS = ("gcc", "libc6-dev", "make", "git", "npm")
-C_FILES = 200
-C_SOURCE = """\
-#include <math.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-int print{0}(const char *text) {{ return printf("%f", sqrt(strlen(text) + atoi(text) + {0})); }}
-"""
-MAKEFILE = "all.so: $(patsubst %.c,%.o,$(wildcard *.c))\n\tgcc -shared -o $@ $^\n"
-WHEEL = "dependencies-1-py3-none-any.whl"
-WHEEL_METADATA = {
-    "METADATA": "Metadata-Version: 2.1\nName: dependencies\nVersion: 1\n",
-    "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-    "RECORD": "",
-}
-BASE = f"""\
+TOOLS = ("npm",)
+BASE = """\
 FROM debian:bench
 ENV DEBIAN_FRONTEND=noninteractive
-COPY {WHEEL} /
 COPY packages /app
-COPY c /c
 COPY node /node
 RUN cd /node && npm install --offline --package-lock-only && rm -r ~/.npm
-RUN cd /app && git init -q --separate-git-dir=/git && git add . && git -c user.name=a -c user.email=a@a commit -qm all
 """
 STEPS = {
-    f"Time to build a step that installs {FILES:,} files with `pip install`, and sets no owner": (
-        f"pip install --no-index --break-system-packages /{WHEEL}"
-    ),
     f"Time to build a step that installs {FILES:,} files with `npm ci`": "cd /node && npm ci --offline --no-audit",
     "Time to build a step that installs Debian packages with `apt-get install`": "apt-get install -y /debs/*.deb",
-    f"Time to build a step that compiles {C_FILES} small C files": "make -s -j2 -C /c CC=gcc CFLAGS='-O2 -fPIC'",
-    f"Time to build a step that runs `git status` ten times on {FILES:,} files": (
-        "for run in $(seq 10); do git -C /app status; done"
-    ),
     f"Time to build a step that runs `chown -R` on {FILES:,} files of an earlier layer": "chown -R 1000:1000 /app",
 }
 """The command of each step, by the label of its row."""
@@ -97,7 +70,7 @@ def _describe_method(root: Path) -> str:
         "knarr runs with its default settings as a user without subordinate IDs, so it has to emulate the owners of "
         "files. dockerd runs as root with the overlay2 storage driver. Each figure is the time of a `docker build` "
         "with one RUN step on a Debian 12 image that the engine has already unpacked, and includes writing the new "
-        f"layer. pip and npm each install one local package of generated text files. apt-get installs {count} local "
+        f"layer. npm installs one local package of generated text files. apt-get installs {count} local "
         f"packages, which are {', '.join(PACKAGES)} and their dependencies. The client is `docker` "
         f"{version('docker', '--version')} with buildx {version('docker', 'buildx', 'version')}. The engines take "
         f"turns at going first, and pending writes are flushed to disk before each measurement. {ABOUT_PTRACE}"
@@ -105,7 +78,7 @@ def _describe_method(root: Path) -> str:
 
 
 def _debian_root() -> Path:
-    """Return a Debian root that has pip, TOOLS, and the files of PACKAGES in /debs. It is built once in ``.cache``.
+    """Return a Debian root that has TOOLS, and the files of PACKAGES in /debs. It is built once in ``.cache``.
 
     Raises Skip.
     """
@@ -113,13 +86,13 @@ def _debian_root() -> Path:
     with cache_lock(root):
         if not root.exists():
             try:
-                bootstrap(root, "bookworm", "python3-pip")
+                bootstrap(root, "bookworm")
             except Missing as error:
                 raise Skip(str(error)) from error
         if not (root / "debs").exists():
             _download(root, PACKAGES, "debs")
         if not (root / "usr/bin/npm").is_symlink():
-            # They are only unpacked, so that apt-get still has to install Git.
+            # They are only unpacked, so that apt-get still has to install the dependencies of PACKAGES.
             for package in _download(root, TOOLS, "tools").glob("*.deb"):
                 unpack = 'dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"'
                 subprocess.run(["sh", "-c", unpack, package, root], check=True)
@@ -165,12 +138,7 @@ def _create_base(root: Path, path: Path, daemons: Sequence[Daemon]) -> None:
     subprocess.run(["tar", "-cf", archive, "-C", root, "--numeric-owner", "--exclude=./dev/*", "."], check=True)
     context = path / "context"
     write_project(context, random.Random(0))
-    _write_wheel(context / "packages", context / WHEEL)
     _write_node_project(context / "packages", context / "node")
-    (context / "c").mkdir()
-    (context / "c/Makefile").write_text(MAKEFILE)
-    for number in range(C_FILES):
-        (context / f"c/file{number}.c").write_text(C_SOURCE.format(number))
     (context / "Dockerfile").write_text(BASE)
     (path / "project/Dockerfile").write_text("FROM base\nRUN true\n")
 
@@ -181,14 +149,6 @@ def _create_base(root: Path, path: Path, daemons: Sequence[Daemon]) -> None:
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(prepare, daemons))
-
-
-def _write_wheel(directory: Path, destination: Path) -> None:
-    with zipfile.ZipFile(destination, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as wheel:
-        for file in sorted(directory.rglob("*.js")):
-            wheel.write(file, file.relative_to(directory))
-        for name, text in WHEEL_METADATA.items():
-            wheel.writestr(f"dependencies-1.dist-info/{name}", text)
 
 
 def _write_node_project(directory: Path, project: Path) -> None:
