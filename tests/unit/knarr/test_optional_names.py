@@ -27,14 +27,14 @@ POSIX = {
     "fcntl": "F_DUPFD_CLOEXEC F_SETFL F_WRLCK fcntl ioctl lockf",
     "os": """
         F_OK R_OK W_OK X_OK O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL O_NOCTTY O_NOFOLLOW O_NONBLOCK O_RDONLY O_RDWR
-        O_TRUNC O_WRONLY POSIX_SPAWN_CLOSE POSIX_SPAWN_DUP2 POSIX_SPAWN_OPEN PRIO_PROCESS P_PGID P_PID SEEK_CUR SEEK_END
-        SEEK_SET ST_RDONLY WCONTINUED WEXITED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WUNTRACED P_ALL _exit
-        CLD_STOPPED ST_NOSUID WIFSIGNALED access chdir
-        chmod chown close dup dup2 execve execvpe fchdir fchmod fchown fdatasync fork fstat fstatvfs fsync ftruncate
-        getcwd getegid geteuid getgid getgroups getpgid getpgrp getpid getppid getpriority getsid getuid isatty kill
-        killpg lchown link lseek lstat mkdir mknod open pipe pipe2 posix_fallocate posix_spawn pread pwrite read
-        readlink rename rmdir sched_getparam sched_getscheduler setegid seteuid setresgid setresuid setsid stat statvfs
-        strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink utime wait waitid waitpid write""",
+        O_SYNC O_TRUNC O_WRONLY POSIX_SPAWN_CLOSE POSIX_SPAWN_DUP2 POSIX_SPAWN_OPEN PRIO_PROCESS P_PGID P_PID SEEK_CUR
+        SEEK_END SEEK_SET ST_RDONLY WCONTINUED WEXITED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WUNTRACED P_ALL
+        _exit CLD_STOPPED ST_NOSUID WIFSIGNALED access chdir chmod chown close dup dup2 execve execvpe fchdir fchmod
+        fchown fdatasync fork fstat fstatvfs fsync ftruncate getcwd getegid geteuid getgid getgroups getpgid getpgrp
+        getpid getppid getpriority getsid getuid isatty kill killpg lchown link lseek lstat mkdir mknod open pipe pipe2
+        posix_fallocate posix_spawn pread pwrite read readlink rename rmdir sched_getparam sched_getscheduler setegid
+        seteuid setresgid setresuid setsid stat statvfs strerror symlink sync sysconf tcgetpgrp truncate ttyname umask
+        uname unlink utime wait waitid waitpid write""",
     "resource": "RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY RUSAGE_SELF getrlimit getrusage setrlimit",
     "select": "POLLERR POLLHUP POLLIN poll select",
     "signal": """
