@@ -1,7 +1,6 @@
 """Reads a blob while another process is still downloading it."""
 
 import io
-import os
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -32,7 +31,8 @@ class GrowingBlob(io.RawIOBase):
         while True:
             for path in self._complete, self._partial:  # opened each time, because a new download may replace the file
                 with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
-                    count = os.preadv(file.fileno(), [buffer], self._position)
+                    file.seek(self._position)
+                    count = file.readinto(buffer)
                     if count or path is self._complete:
                         self._position += count
                         return count

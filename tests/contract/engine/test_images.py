@@ -237,11 +237,11 @@ def test_load_shows_the_progress_of_new_layers_on_request(client: DockerClient, 
     assert last == {"stream": "Loaded image: saved:latest\n"}
     assert bool(lines) == (quiet is False)
     if lines:
-        size = lines[0]["progressDetail"]["total"]
+        size = tarfile.RECORDSIZE  # an imported layer is not compressed
         assert lines[-1] == {
             "status": "Loading layer",
             "progressDetail": {"current": size, "total": size},
-            "progress": f"[{'=' * 50}>] {size:7}B/{size}B",
+            "progress": f"[{'=' * 50}>]  10.24kB/10.24kB",
             "id": diff_id[7:19],
         }
     assert [*api.load_image(archive, quiet)] == [last]
