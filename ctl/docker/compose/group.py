@@ -104,7 +104,7 @@ class Session:
         self._cleanup = ExitStack()
         ansi = self._flags.pop("ansi", None)
         if ansi not in (None, "auto", "never"):
-            self._warn(f"--ansi {ansi} has no effect: ctl uses colors only in a terminal, unlike 'docker compose'")
+            self._warn(f"--ansi {ansi} has no effect: knarr uses colors only in a terminal")
         self.has_color: bool = ansi != "never"
         self._progress = "auto" if self.has_color else "plain"
         self.set_progress(self._flags.pop("progress", None))
@@ -112,7 +112,7 @@ class Session:
     def set_progress(self, mode: str | None) -> None:
         """Apply a ``--progress`` mode until the session is closed. Do nothing if ``mode`` is None."""
         if mode not in (None, "auto", "tty", "plain", "quiet"):
-            self._warn(f"--progress {mode} has no effect in ctl: use 'docker compose' for it")
+            self._warn(f"--progress {mode} has no effect in knarr: install docker-compose-plugin for it")
         elif mode:
             self._progress = mode
         if mode == "quiet":

@@ -81,7 +81,8 @@ def test_only_a_missing_docker_command_is_provided(home, monkeypatch, script, is
         (home / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", str(home))
     with closing(DockerRun.start()) as run:
-        assert run.env.get("PATH") == (f"{run.directory}/bin:{home}" if is_replaced else None)
+        assert run.env["PATH"] == f"{run.directory}/bin:{home}"
+        assert (run.directory / "bin/docker").exists() == is_replaced
 
 
 @pytest.mark.parametrize("line", ["tc.host=tcp://127.0.0.1:1", "  tc.host : tcp://127.0.0.1:1", "docker.tls.verify=1"])

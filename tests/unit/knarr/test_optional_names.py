@@ -34,7 +34,7 @@ POSIX = {
         getpid getppid getpriority getsid getuid isatty kill killpg lchown link lseek lstat mkdir mknod open pipe pipe2
         posix_fallocate posix_spawn pread pwrite read readlink rename rmdir sched_getparam sched_getscheduler setegid
         seteuid setresgid setresuid setsid stat statvfs strerror symlink sync sysconf tcgetpgrp truncate ttyname umask
-        uname unlink utime wait waitid waitpid write""",
+        uname unlink utime wait waitid waitpid write execv""",
     "resource": "RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY RUSAGE_SELF getrlimit getrusage setrlimit",
     "select": "POLLERR POLLHUP POLLIN poll select",
     "signal": """
