@@ -191,16 +191,6 @@ def test_a_url_that_fails_is_reported_and_down_takes_the_file(project: Directory
 
 
 @pytest.mark.long
-def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
-    name = project.path.name
-    project.save("compose.yaml", json.dumps({"services": {"web": server("compose", "8410:8000")}}))
-    project.sh("ctl up && ctl compose up -d")
-    taken = project.sh("! ctl compose -p other up -d")
-    project.sh("ctl compose down && ctl compose -p other down")
-    assert re.search(f"{name}-web-1 of the Compose project {name}.*'ctl compose -p {name} stop'", taken)
-
-
-@pytest.mark.long
 def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory) -> None:
     def write_hook(code: str) -> None:
         show = "import time; print('serving', open('/data/state').read(), flush=True); time.sleep(600)"

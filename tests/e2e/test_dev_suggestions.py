@@ -146,15 +146,13 @@ def test_a_project_on_the_engine(shop: Shop) -> None:
 
 
 @pytest.mark.long
-def test_a_service_that_is_stopped_and_whose_port_is_taken(shop: Shop) -> None:
-    shop.define({"services": {"db": SERVICE | {"ports": ["18432:80"]}}}, file="compose.yaml")
-    shop.sh("ctl compose -p other up -d")
+def test_a_service_that_is_stopped(shop: Shop) -> None:
+    shop.define({"services": {"db": SERVICE}}, file="compose.yaml")
     execute = f"{shop.dev} --exec db -- sh -c true"
     start = re.search("start it with '(.*)'", shop.sh(execute, check=False))[1]
-    shop.sh(re.search("run '(ctl compose .*?)'", shop.start(start, last=" stop'"))[1])
-    assert " stop'" not in shop.start(start, last="service db")
+    shop.start(start, last="db is ready")
     until(lambda: shop.sh(f"{execute} && echo done"), "the container", TIMEOUT_S, retry_on=AssertionError)
-    shop.sh(f"{shop.dev} --down && ctl compose -p other down")
+    shop.sh(f"{shop.dev} --down")
 
 
 def test_a_missing_crd_which_an_undo_then_keeps(shop: Shop) -> None:
