@@ -88,4 +88,4 @@ class Listener:
                     raise
             else:
                 return None
-        return fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags)))
+        return int(fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags))))
