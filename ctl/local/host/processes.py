@@ -12,12 +12,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from knarr.processes.proxy_variables import BACKGROUND_VARIABLE
-
 from knarr.ctl.local.state.isolation import current_isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
 from knarr.processes.child import Child, start_daemon
+from knarr.processes.proxy_variables import BACKGROUND_VARIABLE
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
 lazy from knarr.processes.subprocesses import wait_for_exit

@@ -6,11 +6,10 @@ The setting belongs to the user, not to a cluster. Each runtime reads it when it
 
 from pathlib import Path
 
-from knarr.processes.proxy_variables import PROXIES, SHARE
-
 from knarr.ctl.local.state.layout import Layout
 from knarr.network.http_proxy import normalize_proxy, split_login
 from knarr.processes import proxy_variables
+from knarr.processes.proxy_variables import PROXIES, SHARE
 from knarr.rpc.x509.additional_cas import additional_cas
 from knarr.storage.files import make_directory
 
