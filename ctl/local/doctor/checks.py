@@ -83,10 +83,12 @@ def _within_reach(check: Check) -> Check:
     def run(facts: Facts) -> Iterator[Finding]:
         for finding in check.run(facts):
             asks = any(word in finding.remedy for word in ("sudo ", "--privileged"))
-            if asks and finding.level < Level.ERROR and not facts.may_administer:
-                yield finding._replace(remedy="ask the host's administrator" if finding.level is Level.WARNING else "")
-            else:
+            if not asks or finding.level is Level.ERROR or facts.may_administer:
                 yield finding
+            elif "--privileged" in finding.remedy:
+                yield finding._replace(remedy="")
+            else:
+                yield finding._replace(remedy=f"ask an administrator for this: {finding.remedy.replace('sudo ', '')}")
 
     return check._replace(run=run)
 
