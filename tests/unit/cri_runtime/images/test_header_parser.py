@@ -155,7 +155,7 @@ def test_memory_does_not_grow_with_the_number_of_files(tmp_path: Path, tar: Make
         target = tmp_path / str(count)
         del entries
         target.mkdir()
-        with LayerReader(io.BytesIO(data)) as reader:
+        with LayerReader(io.BytesIO(data), ahead=0) as reader:  # how far a thread gets ahead depends on the load
             tracemalloc.start()
             try:
                 assert unpack(reader, target).inodes == 2 * count
