@@ -54,7 +54,7 @@ JOBS = (
         "start Python and import large modules ten times", f"for _ in $(seq 10); do python3 -c 'import {MODULES}'; done"
     ),
     Job("run five of Python's own test modules", f"python3 -m unittest --quiet {TESTS}"),
-    Job(f"compile {C_FILES} small C files with `make -j2`", "make --silent -j2", "cp /inputs/c/* ."),
+    Job(f"compile {C_FILES} small C files, two at a time", "make --silent -j2", "cp /inputs/c/* ."),
     Job(
         "run a shell script that starts 900 programs",
         "for line in $(seq 300); do echo $line | sed s/0/1/ >file; cat file | wc -l; done",
