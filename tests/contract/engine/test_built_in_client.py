@@ -74,6 +74,7 @@ def engine(make_node, tmp_path_factory, registry):
 def test_both_clients_have_the_same_output_and_exit_codes(engine, registry, tmp_path, kind, commands):
     """With the kind "other", the built-in client does not know the state directory, and has only Docker's API."""
     node, runner = engine
+    commands = [command.replace("10.77.", "10.177.") for command in commands]  # another file uses that one on this host
     (tmp_path / "docker").write_bytes(script_for("docker", "setup", hands_over=False, variables={}))
     (tmp_path / "docker").chmod(0o755)
     (tmp_path / "real").mkdir()
