@@ -1,7 +1,7 @@
 """Remembers the owner records of files, because reading one costs a system call.
 
 Changing a record sets the file's change time, and a new file that reuses an inode number has a later change time too.
-An entry is therefore valid for as long as the file has the same inode number and change time, whoever writes the file.
+An entry is therefore valid for as long as the file has the same inode number and change time, for any writer.
 """
 
 import time

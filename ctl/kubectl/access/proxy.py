@@ -68,7 +68,7 @@ def proxy(
     disable_filter: bool = cli.option("--disable-filter", help="Accept all requests, which is dangerous."),
     **patterns: re.Pattern[str],
 ) -> None:
-    """Serve the cluster's HTTP API on a local port until Ctrl-C. Whoever can connect to it has your permissions."""
+    """Serve the cluster's HTTP API on a local port until Ctrl-C. Any client of that port has your permissions."""
     if disable_filter:
         cli.echo("Warning: requests are not filtered, so any web page can use your credentials", err=True)
     rules = None if disable_filter else Filter(**patterns)

@@ -40,22 +40,22 @@ async def reconcile(
     if not files:
         raise CtlError("must specify one of -f and -k")
 
-    async def reconcile_one(wanted: Any) -> tuple[Any, str]:
-        apply_namespace(wanted, context.current_namespace(), context.namespace is not None)
-        name, namespace = wanted.metadata.name, wanted.metadata.namespace
+    async def reconcile_one(desired: Any) -> tuple[Any, str]:
+        apply_namespace(desired, context.current_namespace(), context.namespace is not None)
+        name, namespace = desired.metadata.name, desired.metadata.namespace
         try:
-            stored = await client.get(type(wanted), name, namespace)
+            stored = await client.get(type(desired), name, namespace)
         except errors.NotFound:
-            return await create(wanted), "reconciled"
+            return await create(desired), "reconciled"
         if stored.metadata.annotations.get(AUTOUPDATE) == "false":
             cli.echo(f"Warning: {name} is not changed, because its annotation {AUTOUPDATE} is false", err=True)
             return stored, "reconciled"
-        is_binding = isinstance(wanted, BINDINGS)
-        if is_binding and (stored.roleRef.kind, stored.roleRef.name) != (wanted.roleRef.kind, wanted.roleRef.name):
+        is_binding = isinstance(desired, BINDINGS)
+        if is_binding and (stored.roleRef.kind, stored.roleRef.name) != (desired.roleRef.kind, desired.roleRef.name):
             if dry_run == "none":  # the role of a binding is immutable
-                await client.delete(type(wanted), name, namespace=namespace)
-            return await create(wanted), "reconciled"
-        result = merged(stored, wanted, removes_subjects if is_binding else removes_rules)
+                await client.delete(type(desired), name, namespace=namespace)
+            return await create(desired), "reconciled"
+        result = merged(stored, desired, removes_subjects if is_binding else removes_rules)
         return await client.update(result) if result != stored and dry_run == "none" else result, "reconciled"
 
     async def create(obj: Any) -> Any:
@@ -72,31 +72,31 @@ async def reconcile(
     await write_each(objects, reconcile_one, output_format, dry_run)
 
 
-def merged(stored: Any, wanted: Any, removes_extras: bool) -> Any:
-    """Return a copy of a role or binding that also has everything in ``wanted``. Stored labels win, as in kubectl."""
+def merged(stored: Any, desired: Any, removes_extras: bool) -> Any:
+    """Return a copy of a role or binding that also has everything in ``desired``. Stored labels win, as in kubectl."""
     result = type(stored)()
     result.CopyFrom(stored)
     for field in ("labels", "annotations"):
-        getattr(result.metadata, field).update({**getattr(wanted.metadata, field), **getattr(stored.metadata, field)})
-    if isinstance(wanted, BINDINGS):
+        getattr(result.metadata, field).update({**getattr(desired.metadata, field), **getattr(stored.metadata, field)})
+    if isinstance(desired, BINDINGS):
         if removes_extras:
             result.ClearField("subjects")
         known = {(subject.kind, subject.namespace, subject.name) for subject in result.subjects}
-        result.subjects.extend(new for new in wanted.subjects if (new.kind, new.namespace, new.name) not in known)
+        result.subjects.extend(new for new in desired.subjects if (new.kind, new.namespace, new.name) not in known)
         return result
-    if isinstance(wanted, rbac.ClusterRole):
-        if removes_extras or not wanted.HasField("aggregationRule"):
+    if isinstance(desired, rbac.ClusterRole):
+        if removes_extras or not desired.HasField("aggregationRule"):
             result.ClearField("aggregationRule")
-        for selector in wanted.aggregationRule.clusterRoleSelectors:
+        for selector in desired.aggregationRule.clusterRoleSelectors:
             if selector not in result.aggregationRule.clusterRoleSelectors:
                 result.aggregationRule.clusterRoleSelectors.append(selector)
-        if wanted.HasField("aggregationRule"):  # a controller writes the rules
+        if desired.HasField("aggregationRule"):  # a controller writes the rules
             return result
     if removes_extras:
         result.ClearField("rules")
-        result.rules.extend(wanted.rules)
+        result.rules.extend(desired.rules)
     else:
-        result.rules.extend(rule for rule in _single_rules(wanted.rules) if not covers(stored.rules, rule))
+        result.rules.extend(rule for rule in _single_rules(desired.rules) if not covers(stored.rules, rule))
     return result
 
 

@@ -158,7 +158,7 @@ def test_reconciling_adds_only_what_is_missing():
         rule = {"apiGroups": [""], "resources": ["pods"], "verbs": verbs}
         return rbac.Role(metadata={"labels": {"a": label}}, rules=[rule])
 
-    stored, wanted = role(["get", "list"], "old"), role(["get", "watch"], "new")
-    assert [rule.verbs for rule in merged(stored, wanted, False).rules] == [["get", "list"], ["watch"]]
-    assert merged(stored, wanted, True) == role(["get", "watch"], "old")
-    assert merged(role(["*"], "old"), wanted, False) == role(["*"], "old")
+    stored, desired = role(["get", "list"], "old"), role(["get", "watch"], "new")
+    assert [rule.verbs for rule in merged(stored, desired, False).rules] == [["get", "list"], ["watch"]]
+    assert merged(stored, desired, True) == role(["get", "watch"], "old")
+    assert merged(role(["*"], "old"), desired, False) == role(["*"], "old")
