@@ -242,7 +242,7 @@ async def from_host(
 
 
 def _write_layer(store: ImageStore, layout: Layout) -> tuple[WrittenLayer, int]:
-    with LayerWriter(store.blobs) as writer:
+    with LayerWriter(store.blobs, is_reproducible=False) as writer:
         return writer.commit(pack_entries(entries_of(layout))), newest_time(layout)
 
 
