@@ -60,8 +60,8 @@ def run(
     with streams.removed_if_interrupted(client, options["auto_remove"]) as create:
         container_id = create_container(client, {**options, "console_size": streams.console_size()}, create)
         if options["detach"]:
+            cli.echo(container_id)  # like docker, even if the container cannot start
             streams.start_container(client, container_id, hint=hint)
-            cli.echo(container_id)
         elif code := streams.attach(
             client, container_id, options["interactive"], keys, sig_proxy, start=True, hint=hint
         ):
