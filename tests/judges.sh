@@ -15,7 +15,8 @@ required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc c
         qemu-system-x86_64:qemu-system-x86 debootstrap:debootstrap as:binutils aarch64-linux-gnu-as:binutils-aarch64-linux-gnu
         pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin setfattr:attr newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client
         zsh:zsh fish:fish cc:gcc openssl:openssl certutil:libnss3-tools systemd-analyze:systemd npm:npm
-        bindfs:bindfs patchelf:patchelf chromium:chromium javac:default-jdk-headless $*"
+        bindfs:bindfs patchelf:patchelf chromium:chromium chromium-headless-shell:chromium-headless-shell
+        javac:default-jdk-headless $*"
 ! $is_for_bench || required="$required redis-server:redis-server pg_createcluster:postgresql"
 venv=$(realpath -m "$(dirname "$0")/../.venv")
 # The virtual environment has an etcd of another version, which must not pass for the system's.

@@ -17,7 +17,9 @@ import pytest
 from support.waiting import until_async
 
 IS_FIREFOX = os.environ.get("KNARR_TEST_BROWSER") == "firefox"
-PROGRAM = (shutil.which("firefox-esr") or shutil.which("firefox")) if IS_FIREFOX else shutil.which("chromium")
+NAMES = ("firefox-esr", "firefox") if IS_FIREFOX else ("chromium-headless-shell", "chromium")
+"""The headless shell is Chromium without its user interface, and needs half as much CPU time."""
+PROGRAM = next(filter(None, map(shutil.which, NAMES)), None)
 FLAGS = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--no-sandbox", "--remote-debugging-port=0"),

@@ -12,7 +12,7 @@ import pytest
 from support.cache_lock import cache_lock
 
 PROJECT = Path(__file__).parents[2]
-CACHE = PROJECT / ".cache/releases"
+CACHE = PROJECT / ".cache/runnable-releases"
 WITH_ENGINE = "192c479b"
 BEFORE_ENGINE = "0d933ba"
 WITH_SNAPSHOTS = "ed8828ca"
@@ -29,12 +29,6 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 def unpack(commit: str, directory: Path) -> Path:
     """Write the packages of a commit and their generated code to ``directory``, for use as PYTHONPATH."""
     shutil.copytree(_build_once(commit), directory, symlinks=True, dirs_exist_ok=True)
-    if not _has_one_package(directory):
-        give_todays_names(directory)
-        calls = Path(__file__).with_name("old_calls.py").read_text()
-        for path in directory.rglob("*.py"):
-            if re.search("pidfd|posix_spawn|RWF_|memfd|SEAL", text := path.read_text()):
-                path.write_text(text.replace("\nimport os\n", f"\nimport os\nexec({calls!r}, {{}})\n", 1))
     return directory
 
 
@@ -66,6 +60,11 @@ def _build(commit: str, directory: Path) -> None:
         subprocess.run([sys.executable, "-m", "knarr.protos.generate"], check=True, cwd=directory)
     else:
         subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)
+        _give_todays_names(directory)
+        calls = Path(__file__).with_name("old_calls.py").read_text()
+        for path in directory.rglob("*.py"):
+            if re.search("pidfd|posix_spawn|RWF_|memfd|SEAL", text := path.read_text()):
+                path.write_text(text.replace("\nimport os\n", f"\nimport os\nexec({calls!r}, {{}})\n", 1))
 
 
 def _has_one_package(directory: Path) -> bool:
@@ -73,7 +72,7 @@ def _has_one_package(directory: Path) -> bool:
     return any((directory / "knarr/installation" / name).exists() for name in ("aliases.py", "packages.py"))
 
 
-def give_todays_names(directory: Path) -> None:
+def _give_todays_names(directory: Path) -> None:
     """Let ``knarr.ctl`` and the like lead to the top-level packages of the older commit in ``directory``."""
     shutil.copy(Path(__file__).with_name("old_layout.py"), directory / "knarr")
     with (directory / "knarr/__init__.py").open("a") as package:
