@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from knarr.containers.kind import NETWORK, REAL_KIND
-from knarr.ctl.kind import node_audit, node_containers, node_programs
+from knarr.ctl.kind import node_audit, node_programs
 from knarr.ctl.kind.node_shell import find_node, run_on_node
 from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.lib.parsing import cli
@@ -25,6 +25,7 @@ from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.kind_network import engine_of
 from knarr.ctl.local.state.nodes import Node, nodes
+lazy from knarr.ctl.kind import node_containers
 
 WITH_VALUE = ("-e", "--env", "-w", "--workdir", "-u", "--user", "--env-file", "--detach-keys")
 SUPPORTED = {"i", "interactive", "t", "tty", "privileged", "e", "env", "w", "workdir", "u", "user"}
