@@ -1,10 +1,16 @@
 """Finds out what a container has open. The tracer does not see dup(2) and close(2), so it reads /proc."""
 
+import errno
+import functools
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
+from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import compat
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
 
 
 def link_of(thread: Thread, fd: int) -> bytes:
@@ -36,3 +42,31 @@ def by_process(threads: Threads) -> Iterator[tuple[list[Thread], dict[int, bytes
 def open_sockets(threads: Threads) -> set[int]:
     """Return the inode numbers of the sockets that a container has open."""
     return {socket_inode(link) for _, links in by_process(threads) for link in links.values()} - {0}
+
+
+def call_on_copy(thread: Thread, fd: int, inode: int, name: str, *args: object) -> int | None:
+    """Make a call in the tracer, on a copy of a thread's descriptor for the file with the inode number ``inode``.
+
+    Return the call's result or negative errno, or None if the thread must make the call itself.
+    """
+    if not _may_copy():
+        return None
+    try:
+        with Held(compat.pidfd_open(thread.identity.pid)) as process:
+            copy = syscall("pidfd_getfd", process, fd & INT, 0)
+    except OSError:  # for example, the process's first thread has exited
+        return None
+    try:  # a thread may have a descriptor table of its own
+        return syscall(name, copy, *args) if os.fstat(copy).st_ino == inode else None
+    except OSError as err:
+        return -(err.errno or errno.EIO)
+    finally:
+        os.close(copy)
+
+
+@functools.cache
+def _may_copy() -> bool:
+    with suppress(OSError), Held(compat.pidfd_open(os.getpid())) as process:
+        os.close(syscall("pidfd_getfd", process, process, 0))
+        return True
+    return False

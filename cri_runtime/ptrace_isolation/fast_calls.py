@@ -4,6 +4,8 @@ A process installs a second seccomp filter for these calls. The kernel prefers a
 filter of ``filters.py`` stays as it is. That filter alone serves a process that cannot install the second one.
 """
 
+import os
+import re
 import struct
 from contextlib import suppress
 
@@ -16,13 +18,13 @@ from knarr.linux.constants import O_PATH
 _NAMES = """
     newfstatat stat lstat fstat statx faccessat2 faccessat access readlinkat readlink openat open getdents64 getcwd
     fchmodat2 fchmodat fchmod chmod fchownat fchown chown lchown utimensat listxattr llistxattr flistxattr
-    getuid geteuid getgid getegid getresuid getresgid getgroups getppid uname
+    getuid geteuid getgid getegid getresuid getresgid getgroups getppid uname statfs fstatfs fchdir
 """
-"""The frequent calls whose handlers seldom need the thread to make a call.
-
-Calls such as mkdir(2) and rename(2) are missing, because they fail if they are handled twice. Before Linux 6.17, a
-signal can make the kernel drop an answer and repeat the call, without telling the tracer.
-"""
+"""The frequent calls whose handlers seldom need the thread to make a call, and may run twice."""
+KEEPS_ANSWERS = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 18)
+"""Whether every answer arrives. A signal can make older kernels drop it, and repeat the call without any notice."""
+if KEEPS_ANSWERS:  # these calls would have another result the second time
+    _NAMES += " mkdirat mkdir unlinkat unlink rmdir renameat2 renameat rename linkat link symlinkat symlink umask"
 _NUMBERS = numbers_of(ptrace.MACHINE)
 NUMBERS = frozenset(_NUMBERS[name] for name in _NAMES.split() if name in _NUMBERS)
 MARK = 0x6B6E6172

@@ -186,7 +186,7 @@ class UnionFiles:
         memory.write(link.thread.tid, address, target)
         return len(target)
 
-    def report_usage(self, file: LayerFile, address: int) -> Steps:
+    def report_usage(self, file: LayerFile, address: int) -> int:
         return space.report_usage(file, address)
 
     def watch(self, file: LayerFile, fd: int, mask: int) -> Steps:

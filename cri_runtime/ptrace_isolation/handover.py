@@ -7,6 +7,7 @@ the file again, through the tracer's directory in /proc.
 import errno
 import fcntl
 import os
+import re
 import stat
 from contextlib import suppress
 
@@ -27,6 +28,8 @@ _UNUSUAL = ~sum(_USUAL)
 """The flags of open(2) for which a thread always opens the file itself."""
 _PLAIN_DEVICES = frozenset(os.makedev(1, minor) for minor in (3, 5, 7, 8, 9))
 """The device numbers of /dev/null, /dev/zero, /dev/full, /dev/random and /dev/urandom."""
+_PLAIN_IN_PROC = re.compile(rb"/proc/(filesystems|meminfo|cpuinfo|stat|loadavg|uptime|\d+/(stat|statm|cmdline))")
+"""The files in /proc that programs read often, and for which the kernel does not look at who has opened them."""
 
 
 def may_open(thread: Thread, host: bytes, st: os.stat_result, flags: int) -> bool:
@@ -37,7 +40,7 @@ def may_open(thread: Thread, host: bytes, st: os.stat_result, flags: int) -> boo
     if not thread.is_notifying or flags & _UNUSUAL:
         return False
     if stat.S_ISREG(st.st_mode) or stat.S_ISDIR(st.st_mode):
-        return is_local(st.st_dev, host)
+        return is_local(st.st_dev, host) or bool(not flags & WRITING and _PLAIN_IN_PROC.fullmatch(host))
     return stat.S_ISCHR(st.st_mode) and st.st_rdev in _PLAIN_DEVICES
 
 

@@ -8,7 +8,8 @@ import os
 import stat
 import struct
 
-from knarr.cri_runtime.ptrace_isolation.descriptors import link_of
+from knarr.cri_runtime.ptrace_isolation import fast_calls
+from knarr.cri_runtime.ptrace_isolation.descriptors import call_on_copy, link_of
 from knarr.cri_runtime.ptrace_isolation.union import Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC
@@ -69,7 +70,7 @@ class Listings:
         require(last > first, errno.EINVAL)
         data = b"".join(map(_in_old_layout, listing[first:last]) if call == "getdents" else listing[first:last])
         memory.write(thread.tid, address, data)
-        result = yield "lseek", fd, base + last, os.SEEK_SET
+        result = yield from _seek(thread, fd, base + last)
         return len(data) if result >= 0 else result
 
     def _encode(self, thread: Thread, node: Node, base: int) -> list[bytes]:
@@ -87,6 +88,16 @@ class Listings:
             size = _ENTRY.size + len(name) + 8 & ~7
             encoded.append((_ENTRY.pack(inode, index, size, kind) + name).ljust(size, b"\0"))
         return encoded
+
+
+def _seek(thread: Thread, fd: int, offset: int) -> Steps:
+    """Set a descriptor's offset. The tracer does that itself, unless the thread may then repeat its call."""
+    result = None
+    # A copy comes from the process's first thread, and another thread may have a descriptor table of its own.
+    if thread.tid == thread.identity.pid and (fast_calls.KEEPS_ANSWERS or not thread.is_notifying):
+        inode = os.stat(b"/proc/%d/fd/%d" % (thread.tid, fd)).st_ino
+        result = call_on_copy(thread, fd, inode, "lseek", offset, os.SEEK_SET)
+    return (yield "lseek", fd, offset, os.SEEK_SET) if result is None else result
 
 
 def _is_listed(viewer: Thread, pid: int) -> bool:

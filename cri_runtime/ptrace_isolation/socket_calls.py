@@ -6,13 +6,13 @@ made by the tracer on a copy of the descriptor, if the host allows such copies. 
 
 import ctypes
 import errno
-import functools
 import os
 import socket
 import struct
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
+from knarr.cri_runtime.ptrace_isolation.descriptors import call_on_copy
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, Socket
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.handlers.sockets import ADDRESS_BYTES, LENGTH, UNIX
@@ -20,10 +20,7 @@ from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
-from knarr.linux import compat
 from knarr.linux.constants import O_PATH, SO_DOMAIN
-from knarr.linux.libc import syscall
-from knarr.linux.paths import Held
 from knarr.network.loopback.addresses import LOCALHOST, Endpoint
 
 INET, INET6 = (struct.pack("=H", family) for family in (socket.AF_INET, socket.AF_INET6))
@@ -86,33 +83,8 @@ def call_with(thread: Thread, name: str, fd: int, data: bytes) -> Steps:
 
 def bind_for(thread: Thread, fd: int, known: Socket, data: bytes) -> Steps:
     """Bind a client's socket to an IP address that the tracer has chosen."""
-    result = call_on_copy(thread, fd, known, "bind", data, len(data))
+    result = call_on_copy(thread, fd, known.inode, "bind", data, len(data))
     return (yield from call_with(thread, "bind", fd, data)) if result is None else result
-
-
-def call_on_copy(thread: Thread, fd: int, known: Socket, name: str, *args: object) -> int | None:
-    """Make a call in the tracer, and return its result or negative errno. Return None if the thread must make it."""
-    if not _may_copy():
-        return None
-    try:
-        with Held(compat.pidfd_open(thread.identity.pid)) as process:
-            copy = syscall("pidfd_getfd", process, fd & INT, 0)
-    except OSError:  # for example, the process's first thread has exited
-        return None
-    try:  # a thread may have a descriptor table of its own
-        return syscall(name, copy, *args) if os.fstat(copy).st_ino == known.inode else None
-    except OSError as err:
-        return -(err.errno or errno.EIO)
-    finally:
-        os.close(copy)
-
-
-@functools.cache
-def _may_copy() -> bool:
-    with suppress(OSError), Held(compat.pidfd_open(os.getpid())) as process:
-        os.close(syscall("pidfd_getfd", process, process, 0))
-        return True
-    return False
 
 
 def report(thread: Thread, data: bytes, address: int, size: int) -> None:
@@ -149,7 +121,7 @@ def with_family(thread: Thread, fd: int, data: bytes) -> Injection[bytes]:
 def real_name(thread: Thread, fd: int, known: Socket) -> Injection[bytes]:
     """Return the address to which a socket is bound on the host."""
     name, size = ctypes.create_string_buffer(ADDRESS_BYTES), ctypes.c_int(ADDRESS_BYTES)
-    if call_on_copy(thread, fd, known, "getsockname", name, ctypes.byref(size)) == 0:
+    if call_on_copy(thread, fd, known.inode, "getsockname", name, ctypes.byref(size)) == 0:
         return name.raw
     buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
     yield "getsockname", fd, buffer, thread.scratch.put(LENGTH.pack(ADDRESS_BYTES))

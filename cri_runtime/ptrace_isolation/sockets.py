@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.ptrace_isolation import datagram_relay, interfaces, multicast, netlink
 from knarr.cri_runtime.ptrace_isolation.datagram_relay import DatagramRelay
-from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
+from knarr.cri_runtime.ptrace_isolation.descriptors import call_on_copy, open_sockets
 from knarr.cri_runtime.ptrace_isolation.multicast import NO_CHOICE, Choice
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Network, Socket, is_local
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
@@ -18,7 +18,6 @@ from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     INET,
     INET6,
     bind_for,
-    call_on_copy,
     call_with,
     get_option,
     pack,
@@ -471,7 +470,7 @@ class RoutedSockets:
 def _set_ip_options(thread: Thread, fd: int, known: Socket, options: bytes) -> Injection[None]:
     if known.options != options:
         option = socket.IPPROTO_IP, accounts.IP_OPTIONS
-        if call_on_copy(thread, fd, known, "setsockopt", *option, options, len(options)) != 0:
+        if call_on_copy(thread, fd, known.inode, "setsockopt", *option, options, len(options)) != 0:
             yield from set_option(thread, fd, *option, options)
         known.options = options
 

@@ -1,5 +1,6 @@
 """Handles the system calls that the options of an emulated tmpfs restrict, and those that report its size."""
 
+import ctypes
 import errno
 import os
 import signal
@@ -12,12 +13,12 @@ from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
 from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.model.credentials import require
-from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
+from knarr.linux.libc import syscall
 
-_TMPFS_MAGIC, _BLOCK_BYTES = 0x01021994, 4096
+_TMPFS_MAGIC, _BLOCK_BYTES, _STATFS_BYTES = 0x01021994, 4096, 120
 _STATFS = struct.Struct("=5Q32sQQ")
 """The start of ``struct statfs``: type, block size, all, free and available blocks, others, fragment size and flags."""
 _FALLOC_FL_PUNCH_HOLE = 2
@@ -75,19 +76,19 @@ def signal_overflow(tmpfs: Tmpfs, tids: Iterable[int]) -> None:
                     os.kill(tid, signal.SIGBUS)
 
 
-def report_usage(file: LayerFile, address: int) -> Steps:
+def report_usage(file: LayerFile, address: int) -> int:
     """Finish statfs(2)."""
     thread, node = file.thread, file.node
     mount = node.mount
-    result = yield "statfs", thread.scratch.put(node.host if node.in_upper else mount.upper or node.host), address
-    if result == 0 and (tmpfs := mount.tmpfs):
-        _, block_bytes, total, _, free, others, _, flags = _STATFS.unpack(
-            memory.read(thread.tid, address, _STATFS.size)
-        )
+    usage = ctypes.create_string_buffer(_STATFS_BYTES)
+    syscall("statfs", node.host if node.in_upper else mount.upper or node.host, usage)
+    if tmpfs := mount.tmpfs:
+        _, block_bytes, total, _, free, others, _, flags = _STATFS.unpack_from(usage)
         if tmpfs.size_bytes:
             tmpfs.measure()
             block_bytes, total = _BLOCK_BYTES, tmpfs.size_bytes // _BLOCK_BYTES
             free = max(0, total - tmpfs.used_bytes // _BLOCK_BYTES)
         fields = _TMPFS_MAGIC, block_bytes, total, free, free, others, block_bytes, flags | tmpfs.flags & 0xF
-        memory.write(thread.tid, address, _STATFS.pack(*fields))
-    return result
+        _STATFS.pack_into(usage, 0, *fields)
+    memory.write(thread.tid, address, usage.raw)
+    return 0

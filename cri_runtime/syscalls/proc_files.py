@@ -15,7 +15,9 @@ def open_text(text: bytes, flags: int) -> NewDescriptor:
     """Return a read-only descriptor for an in-memory file that contains ``text``. Raises OSError."""
     with Held(compat.memfd_create("text")) as copy:
         os.write(copy, text)
-        return NewDescriptor(os.open(str(copy), os.O_RDONLY), flags)
+        new = NewDescriptor(os.open(str(copy), os.O_RDONLY), flags)
+    new.is_final = not flags & ~os.O_CLOEXEC
+    return new
 
 
 def status_of(viewer: Thread, file: File) -> bytes | None:
