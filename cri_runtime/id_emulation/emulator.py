@@ -65,7 +65,7 @@ class Emulator:
             self._socket.close()
             self._socket = None
         if self._socket is None:
-            _, self._socket = server.start(NAME, lambda sock: _Pod(sock, Peers(peers)).server.run())
+            _, self._socket = server.start(NAME, lambda sock: _Pod(sock, peers).server.run())
         return self._socket.fileno()
 
 
@@ -87,10 +87,10 @@ def join(process: Mapping[str, object], settings: Emulation, emulator: int) -> N
 
 
 class _Pod:
-    def __init__(self, sock: socket.socket, peers: Peers) -> None:
-        self._threads = Threads(peers)
+    def __init__(self, sock: socket.socket, peers: str) -> None:
+        self._threads = Threads(Peers(peers))
         self._tracer = PodTracer(self._threads)
-        self._entered = Entered()
+        self._entered = Entered(f"{peers}.changes")
         self._ipc = KernelIpc()
         self.server = server.Server(sock, self._tracer, self._admit)
 

@@ -10,6 +10,7 @@ import os
 import stat
 import struct
 import time
+from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation.files import KernelFile, open_descriptor
 from knarr.cri_runtime.id_emulation.mounts import Mounts
@@ -27,28 +28,43 @@ from knarr.linux.owner_records import Record
 _ENTERED_S = 1.0
 """How long, in seconds, the emulator remembers that a thread may enter all directories of a path.
 
-The cache is cleared earlier if the pod moves or removes a directory, or changes a directory's mode or owner.
+The cache is cleared earlier if a pod of the node moves or removes a directory, or changes a directory's mode or owner.
+The time limit remains for changes that the host makes.
 """
 _FLAGS = O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 _RELATIVE = struct.pack("=3Q", _FLAGS, 0, RESOLVE_NO_SYMLINKS)
 _ABSOLUTE = struct.pack("=3Q", _FLAGS, 0, RESOLVE_NO_SYMLINKS | RESOLVE_IN_ROOT)
 _HOW_BYTES = ctypes.c_size_t(len(_RELATIVE))
 _SLASH = ord("/")
+_TIME_BYTES = 8
 _openat2 = prepared_syscall("openat2")
 
 
 class Entered:
-    """A pod's cache of successful checks that a thread may enter all directories of a path."""
+    """A pod's cache of successful checks that a thread may enter all directories of a path.
 
-    def __init__(self) -> None:
+    The node's emulators share the file ``path``, which holds the time of the last change that clears their caches.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        self._last_change = b""
         self.keys: set[tuple[object, ...]] = set()
         self._expires_at = 0.0
 
     def has(self, key: tuple[object, ...]) -> bool:
-        if (now := time.monotonic()) > self._expires_at:
+        now, last_change = time.monotonic(), os.pread(self._fd, _TIME_BYTES, 0)
+        if now > self._expires_at or last_change != self._last_change:
             self.keys.clear()
             self._expires_at = now + _ENTERED_S
+            self._last_change = last_change
         return key in self.keys
+
+    def announce_change(self) -> None:
+        """Clear the cache of every pod."""
+        self.keys.clear()
+        with suppress(OSError):  # the disk is full, so the other pods rely on the time limit
+            os.pwrite(self._fd, time.monotonic_ns().to_bytes(_TIME_BYTES), 0)
 
 
 class KernelPaths:
@@ -129,7 +145,7 @@ class KernelPaths:
         return self, who, start.st_dev, start.st_ino, path[: path.rfind(b"/") + 1]
 
     def forget_directories(self) -> None:
-        self._entered.keys.clear()
+        self._entered.announce_change()
 
     def change_root(self, directory: KernelFile) -> None:
         self._has_changed_root = True
