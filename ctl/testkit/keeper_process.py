@@ -41,7 +41,7 @@ from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
 from knarr.ctl.testkit.keeper import CHECKED, KEEP, POLL_S, READY, STATE, STOP, WARNINGS
-from knarr.installation import portable
+from knarr.installation import imports, portable
 lazy from knarr.ctl.lab.cluster import Cluster
 lazy from knarr.ctl.local.backup import volume_archives
 lazy from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
@@ -92,7 +92,8 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
         has_run_containers = Layout(directory / STATE).runtime_root.exists()
     shutil.rmtree(directory)
     if has_run_containers:
-        trim_cache()
+        with suppress(SystemExit):  # knarr was upgraded meanwhile, and its next test run will apply the limit
+            trim_cache()
 
 
 def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
@@ -203,6 +204,7 @@ def _restore(layout: Layout, options: Options) -> list[str]:
 
 
 if __name__ == "__main__":
+    imports.fail_after_upgrade()
     try:
         main(Path(sys.argv[1]), json.loads(sys.argv[2]))
     except CtlError as error:

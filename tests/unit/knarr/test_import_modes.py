@@ -39,6 +39,20 @@ def run(words, context_of):
 main.CTL.run = run
 main.main()
 """
+KEEPER = """
+import json, runpy, socket, time
+directory = sys.argv[2]
+os.makedirs(f"{directory}/state/cri")
+listener = socket.create_server(f"\\0{directory}"[:100], family=socket.AF_UNIX)
+os.dup2(listener.fileno(), 0)
+def sleep(seconds):
+    upgrade()
+    open(f"{directory}/stop", "w").close()
+time.sleep = sleep
+sys.argv[1:] = directory, json.dumps({"docker_images": directory, "owner": os.getpid()})
+runpy.run_module("knarr.ctl.testkit.keeper_process", run_name="__main__")
+print("mixed:", "knarr.ctl.testkit.images" in sys.modules)
+"""
 MODE = """
 import sys
 from knarr.ctl import main
@@ -56,6 +70,12 @@ def test_a_process_ends_instead_of_loading_an_upgraded_module(tmp_path, program,
     result = python(UPGRADE_AT_START + program, shutil.copy(imports.RELEASE_FILE, tmp_path))
     assert (result.returncode, result.stdout) == (1, "loaded\n")
     assert result.stderr.startswith(imports.UPGRADED) and result.stderr.endswith(f"{remedy}\n")
+
+
+def test_the_keeper_of_a_test_run_cleans_up_without_an_upgraded_module(tmp_path):
+    result = python(UPGRADE_AT_START + KEEPER, shutil.copy(imports.RELEASE_FILE, tmp_path), tmp_path / "run")
+    assert (result.returncode, result.stderr.strip()) == (0, "mixed: False"), result.stdout
+    assert not (tmp_path / "run").exists()
 
 
 @pytest.mark.parametrize(
