@@ -39,7 +39,7 @@ TOKEN_LIFETIME_S = 60.0
 """The assumed lifetime of a token if the token service does not specify one."""
 _CONNECT_TIMEOUT_S = 10.0
 _STALL_TIMEOUT_S = 60.0
-_READ_BUFFER_BYTES = 1 << 18
+_READ_BUFFER_BYTES = 1 << 20
 _REDIRECTS_MAX = 10
 _REDIRECTS = (301, 302, 303, 307, 308)
 _SAFE_CHARACTERS = "%!$&'()*+,;=:@/?[]~#"

@@ -2,7 +2,7 @@
 
 import zlib
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, BinaryIO
@@ -30,14 +30,15 @@ def _thread() -> ThreadPoolExecutor:
 
 
 class LayerReader(ChunkReader):
-    """Reads the uncompressed bytes of a layer blob. A thread decompresses and hashes them ahead of the reader.
+    """Reads the uncompressed bytes of a layer blob. Two threads decompress and hash them ahead of the reader.
 
     The caller closes it. Reads raise UnsafeLayer for a broken or truncated compressed stream.
     """
 
     def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
-        """Read from ``blob``, prefetching up to ``ahead`` chunks in a thread. If ``ahead`` is 0, no thread is used."""
-        self._worker = _thread() if ahead else None  # first, because close() runs even if the constructor fails
+        """Read from ``blob``, prefetching up to ``ahead`` chunks in threads. If ``ahead`` is 0, no thread is used."""
+        # This comes first, because close() runs even if the constructor fails.
+        self._threads = [_thread(), _thread()] if ahead else []
         super().__init__(decompressed_chunks(blob))
         self._blob = blob
         self._hasher = Hasher()
@@ -45,9 +46,9 @@ class LayerReader(ChunkReader):
         self._prefetched: deque[Future[bytes]] = deque()
 
     def close(self) -> None:
-        """Stop the thread. The caller closes the blob."""
-        if self._worker is not None:
-            self._worker.shutdown(cancel_futures=True)
+        """Stop the threads. The caller closes the blob."""
+        for thread in self._threads:
+            thread.shutdown(cancel_futures=True)
         super().close()
 
     @property
@@ -62,19 +63,29 @@ class LayerReader(ChunkReader):
         return self._hasher.digest()
 
     def _next_chunk(self) -> int:
-        if self._worker is None:
-            self._buffer = memoryview(self._unpack())
+        if not self._threads:
+            self._buffer = memoryview(self._hash(self._decompress))
             return len(self._buffer)
+        decompressing, hashing = self._threads
         while len(self._prefetched) < self._ahead:
-            self._prefetched.append(self._worker.submit(self._unpack))
+            decompressed = decompressing.submit(self._decompress)
+            self._prefetched.append(hashing.submit(self._hash, decompressed.result))
         self._buffer = memoryview(self._prefetched.popleft().result())
         return len(self._buffer)
 
-    def _unpack(self) -> bytes:
-        """Decompress and hash the next chunk. Return empty bytes at the end of the stream."""
-        chunk = next(self._chunks, b"")
+    def _decompress(self) -> bytes:
+        """Decompress the next chunk. Return empty bytes at the end of the stream."""
+        return next(self._chunks, b"")
+
+    def _hash(self, get_chunk: Callable[[], bytes]) -> bytes:
+        chunk = get_chunk()
         self._hasher.update(chunk)
         return chunk
+
+
+def is_compressed(head: bytes) -> bool:
+    """Return whether a stream that begins with ``head`` needs :func:`decompressed_chunks`. Four bytes are enough."""
+    return head.startswith((magic.GZIP, *magic.ZSTD))
 
 
 def decompressed_chunks(blob: BinaryIO | ChunkReader) -> Iterator[bytes]:

@@ -311,7 +311,8 @@ class Snapshots:
                     elif may_use_worker and self.workers.open and size >= _WORKER_BYTES_MIN:
                         work = unpacking.unpack_in_process(self.workers, job, below, on_start)
                     else:
-                        work = unpacking.unpack_in_thread(job, below, on_start)
+                        is_verified = layer in self._blobs.fresh and layer.algorithm == "sha256"
+                        work = unpacking.unpack_in_thread(job, below, on_start, layer if is_verified else None)
                     usage, actual = await work
                     if actual != diff_id:
                         raise ContentMismatch(

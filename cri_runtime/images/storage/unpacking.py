@@ -12,13 +12,15 @@ from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import LayerReader, is_compressed
 from knarr.cri_runtime.images.layers.layer_tree import owners_file
 from knarr.cri_runtime.images.layers.unpack import Usage, unpack
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.progress import ReportingReader
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.directories import remove_tree
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.tar_reader import chunks_of
 
 log = logging.getLogger(__name__)
 
@@ -34,16 +36,25 @@ class Download:
     """Set when the blob is complete, has the right digest, and is in the store."""
 
 
-async def unpack_in_thread(job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
-    """Unpack a layer in this process."""
+async def unpack_in_thread(
+    job: Job, below: Below, on_start: StartCallback, verified: Digest | None = None
+) -> tuple[Usage, Digest]:
+    """Unpack a layer in this process.
+
+    ``verified`` is the blob's SHA-256 digest, if this process has just computed it. That digest is also the diff ID of
+    an uncompressed layer, which is then not hashed again.
+    """
     loop = asyncio.get_running_loop()
 
     def on_read(read_bytes: int) -> None:
         loop.call_soon_threadsafe(job.on_read, read_bytes)
 
     def work() -> tuple[Usage, Digest]:
-        with ReportingReader(job.blob.open("rb"), on_read) as blob, LayerReader(blob) as reader:
-            return unpack(reader, job.target, job.lowers(), job.limits), reader.diff_id()
+        with ReportingReader(job.blob.open("rb"), on_read) as blob:
+            if verified and not is_compressed(blob.peek(4)):
+                return unpack(ChunkReader(chunks_of(blob)), job.target, job.lowers(), job.limits), verified
+            with LayerReader(blob) as reader:
+                return unpack(reader, job.target, job.lowers(), job.limits), reader.diff_id()
 
     on_start()  # it occupies no process, so it cannot block the layers above
     await below()

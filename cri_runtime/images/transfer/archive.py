@@ -15,7 +15,7 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.content.blobs import ALGORITHMS
 from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import decompressed_chunks
+from knarr.cri_runtime.images.layers.layer import decompressed_chunks, is_compressed
 from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
@@ -272,7 +272,8 @@ def _ingest(store: ImageStore, archive: ChunkReader) -> _Files:
     blobs: dict[str, Digest] = {}
     links: dict[str, str] = {}
     try:
-        for entry in read_tar(ChunkReader(decompressed_chunks(archive))):
+        tar = ChunkReader(decompressed_chunks(archive)) if is_compressed(archive.peek(4)) else archive
+        for entry in read_tar(tar):
             name = posixpath.normpath(entry.name)
             if entry.type in (SYMLINK, HARD_LINK):
                 base = posixpath.dirname(name) if entry.type == SYMLINK else ""

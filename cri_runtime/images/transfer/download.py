@@ -18,7 +18,8 @@ from knarr.cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import Descriptor
 from knarr.cri_runtime.images.progress import Progress, Report
 
-_CHUNK_BYTES = 1 << 18
+_CHUNK_BYTES = 1 << 20
+"""The largest size of one write. Each write costs a switch to a thread and a progress message."""
 
 
 class _RangeRefused(Exception):

@@ -1,5 +1,6 @@
 """Image archives: load reads what save wrote, and refuses other files. Needs root."""
 
+import gzip
 import io
 import json
 import os
@@ -12,7 +13,7 @@ import pytest
 from support.uploads import uploaded
 
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidArchive, InvalidManifest
-from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, ImageConfig, Platform
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer import archive
@@ -70,6 +71,38 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
             out.addfile(info, io.BytesIO(data))
     assert await archive.load(store, uploaded(tmp_path / "old.tar.gz")) == ["docker.io/library/old:v1"]
     assert len(await store.lower_dirs("old:v1")) == 2
+
+
+def with_layer(tar: Make, e: Make, path: Path, blob: bytes, diff_id: Digest) -> Path:
+    """Write the archive of an image with one layer."""
+    manifest = json.dumps([{"Config": "c.json", "RepoTags": ["one:v1"], "Layers": ["layer"]}]).encode()
+    config = ImageConfig(diff_ids=(diff_id,)).to_bytes()
+    path.write_bytes(tar(e("layer", blob), e("c.json", config), e("manifest.json", manifest)))
+    return path
+
+
+async def test_an_uncompressed_layer_is_hashed_once(
+    store: ImageStore, tar: Make, e: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    layer = tar(e("f", bytes(100_000)))
+    path = with_layer(tar, e, tmp_path / "x.tar", layer, Digest.of(layer))
+    sizes = []
+    update = Hasher.update
+    monkeypatch.setattr(Hasher, "update", lambda hasher, data: sizes.append(len(data)) or update(hasher, data))
+    await archive.load(store, uploaded(path))
+    assert sum(sizes) // len(layer) == 1
+    assert Path((await store.lower_dirs("one:v1"))[0], "f").read_bytes() == bytes(100_000)
+
+
+@pytest.mark.parametrize("is_compressed", [False, True])
+async def test_a_layer_must_unpack_to_its_diff_id(
+    is_compressed: bool, store: ImageStore, tar: Make, e: Make, tmp_path: Path
+) -> None:
+    layer = tar(e("f", b"x"))
+    compressed = gzip.compress(layer)
+    path = with_layer(tar, e, tmp_path / "x.tar", compressed if is_compressed else layer, Digest.of(compressed))
+    with pytest.raises(InvalidArchive, match=f"unpacks to {Digest.of(layer)}"):
+        await archive.load(store, uploaded(path))
 
 
 @pytest.mark.parametrize("name", ["", "absent/layer.tar", "empty.tar"])
