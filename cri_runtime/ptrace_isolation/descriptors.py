@@ -6,6 +6,8 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 
+from knarr.cri_runtime.syscalls.peers import Identity
+from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import compat
@@ -52,8 +54,7 @@ def call_on_copy(thread: Thread, fd: int, inode: int, name: str, *args: object) 
     if not _may_copy():
         return None
     try:
-        with Held(compat.pidfd_open(thread.identity.pid)) as process:
-            copy = syscall("pidfd_getfd", process, fd & INT, 0)
+        copy = syscall("pidfd_getfd", _pidfd_of(thread.identity).fd, fd & INT, 0)
     except OSError:  # for example, the process's first thread has exited
         return None
     try:  # a thread may have a descriptor table of its own
@@ -62,6 +63,12 @@ def call_on_copy(thread: Thread, fd: int, inode: int, name: str, *args: object) 
         return -(err.errno or errno.EIO)
     finally:
         os.close(copy)
+
+
+@functools.lru_cache(maxsize=8)
+def _pidfd_of(identity: Identity) -> NewDescriptor:
+    """Return a pidfd of a thread's process. Each thread has its own key, so an entry never serves a reused pid."""
+    return NewDescriptor(compat.pidfd_open(identity.pid), 0)
 
 
 @functools.cache

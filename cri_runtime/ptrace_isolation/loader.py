@@ -9,11 +9,12 @@ the process then looks as if the kernel had loaded the program normally.
 import errno
 import os
 import struct
+from itertools import pairwise
 
 from knarr.cri_runtime.linux.ptrace import IS_X86
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.model.credentials import require
-from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.scratch import REGION_BYTES, Scratch
 from knarr.linux.constants import AT_FDCWD, PR_SET_NAME
 
@@ -22,12 +23,17 @@ _HEADER = struct.Struct("<4sB11xHH4xQQ16xH")
 _SEGMENT = struct.Struct("<IIQQ8xQQ8x")
 _MAGIC, _CLASS_64, _MACHINE, _RELOCATABLE = b"\x7fELF", 2, 62 if IS_X86 else 183, 3
 _LOAD, _INTERPRETER, _HEADERS = 1, 3, 6
+_READ_ONLY = 4
+"""The flags of a segment that is neither writable nor executable."""
 _PROT_READ, _PROT_WRITE, _PROT_EXEC = 1, 2, 4
 _PRIVATE, _FIXED, _ANONYMOUS, _NO_RESERVE = 0x2, 0x10, 0x20, 0x4000
 _UNBACKED = _PRIVATE | _ANONYMOUS | _NO_RESERVE
 SCRATCH_CALL = "mmap", 0, REGION_BYTES, _PROT_READ | _PROT_WRITE, _UNBACKED, -1, 0
 """The system call that maps the tracer's scratch memory into a process."""
 _PAGE_BYTES = os.sysconf("SC_PAGESIZE")
+
+type _Segment = tuple[int, ...]
+"""The type, flags, file offset, address, size in the file and size in memory of a segment."""
 
 
 class Elf:
@@ -47,8 +53,7 @@ class Elf:
             (width, machine) == (_CLASS_64, _MACHINE) and table and len(table) == count * _SEGMENT.size, errno.ENOEXEC
         )
         self.is_relocatable = kind == _RELOCATABLE
-        self.segments: list[tuple[int, ...]] = [*_SEGMENT.iter_unpack(table)]
-        """The type, flags, file offset, address, size in the file and size in memory of each segment."""
+        self.segments: list[_Segment] = [*_SEGMENT.iter_unpack(table)]
         names = (os.pread(fd, min(row[4], 4096), row[2]) for row in self.segments if row[0] == _INTERPRETER)
         self.interpreter = next(names, b"").partition(b"\0")[0]
 
@@ -91,13 +96,9 @@ def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int,
     program = image.program
     loads = [row for row in program.segments if row[0] == _LOAD]
     require(loads, errno.ENOEXEC)
-    base = 0
-    if program.is_relocatable:
-        start = loads[0][3] & -_PAGE_BYTES
-        size = max(address + memory_bytes for _, _, _, address, _, memory_bytes in loads) - start
-        base = _checked((yield "mmap", 0, size, 0, _UNBACKED, -1, 0)) - start
     fd = _checked((yield "openat", AT_FDCWD, scratch.put(program.host), os.O_RDONLY | os.O_CLOEXEC))
-    for _, *segment in loads:
+    base, unmapped = (yield from _reserve(fd, loads)) if program.is_relocatable else (0, loads)
+    for _, *segment in unmapped:
         yield from _map_segment(tid, fd, base, *segment)
     yield "close", fd
     addresses = (row[3] for row in program.segments if row[0] == _HEADERS)
@@ -106,6 +107,31 @@ def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int,
     vector[AT_ENTRY] = base + program.entry
     vector[AT_BASE] = entry - image.interpreter.entry
     return 0
+
+
+def _reserve(fd: int, loads: list[_Segment]) -> Injection[tuple[int, list[_Segment]]]:
+    """Find room for a position-independent program. Return its base address, and the segments that must be mapped.
+
+    If possible, the room is filled with the file itself, which maps the read-only segments without further calls.
+    """
+    _, _, first_offset, first_address, _, _ = loads[0]
+    start = first_address & -_PAGE_BYTES
+    size = max(address + memory_bytes for _, _, _, address, _, memory_bytes in loads) - start
+    shift = first_address - first_offset
+
+    def is_covered(segment: _Segment) -> bool:
+        _, flags, offset, address, file_bytes, memory_bytes = segment
+        return flags == _READ_ONLY and address - offset == shift and file_bytes == memory_bytes
+
+    # A gap between two segments must stay inaccessible, and a shared page belongs to the later segment.
+    is_gapless = all(
+        before[3] + before[5] + _PAGE_BYTES - 1 & -_PAGE_BYTES == after[3] & -_PAGE_BYTES
+        for before, after in pairwise(loads)
+    )
+    if not (is_gapless and is_covered(loads[0])):
+        return _checked((yield "mmap", 0, size, 0, _UNBACKED, -1, 0)) - start, loads
+    base = _checked((yield "mmap", 0, size, _PROT_READ, _PRIVATE, fd, start - shift)) - start
+    return base, [segment for segment in loads if not is_covered(segment)]
 
 
 def _map_segment(tid: int, fd: int, base: int, *segment: int) -> Steps:

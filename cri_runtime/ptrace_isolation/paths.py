@@ -14,7 +14,7 @@ from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED, File, Place
 from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import FILE_SYSTEM, Credentials, require
-from knarr.cri_runtime.syscalls.model.permissions import FSETID, SEARCHES_ALL
+from knarr.cri_runtime.syscalls.model.permissions import EXECUTE, FSETID, SEARCHES_ALL, may_access
 from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
@@ -38,6 +38,7 @@ _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
 _NO_NAMES = frozenset((b"", b".", b".."))
 
+type _Entries = dict[Hashable, Node]
 type _Key = tuple[Hashable, bytes, bool]
 """What a whole lookup is cached by: its origin, its path, and whether a link at the end is followed."""
 
@@ -80,7 +81,7 @@ class UnionPaths:
         key = origin, path, follows
         entries = self.union.directories.current()
         if (node := entries.get(key)) is None:
-            if found := self._by_route(entries, origin, path, follows, who):
+            if found := self._by_route(thread, entries, origin, path, follows, who):
                 parent, name, node = found
                 if parent.mount is self._layers:
                     self._remember(key, parent, name, node)
@@ -127,7 +128,7 @@ class UnionPaths:
         if root:
             return RecordingWalk(lambda: root, self._layers).run(root, path, follows)
         origin = self._origin(thread, dirfd, path, who)
-        if found := self._by_route(self.union.directories.current(), origin, path, follows, who):
+        if found := self._by_route(thread, self.union.directories.current(), origin, path, follows, who):
             parent, name, node = found
             file = LayerFile(node, self, thread, who) if node else None
             return Place(LayerFile(parent, self, thread, who), name, file, False)
@@ -154,13 +155,13 @@ class UnionPaths:
         return who.uids[FILE_SYSTEM], groups, thread.directories.root, start, used or None
 
     def _by_route(
-        self, entries: dict[Hashable, Node], origin: Hashable, path: bytes, follows: bool, who: Credentials
+        self, thread: Thread, entries: _Entries, origin: Hashable, path: bytes, follows: bool, who: Credentials
     ) -> tuple[Node, bytes, Node | None] | None:
         """Return a path's directory, last name and file, or None if the whole path must be walked."""
         parents, slash, name = path.rpartition(b"/")
         parent = None if name in _NO_NAMES else entries.get((origin, parents + slash))
         if parent and parent.way:
-            parent = routes.follow(parent, who.effective & SEARCHES_ALL != 0)
+            parent = routes.follow(parent, lambda step: may_access(who, LayerFile(step, self, thread, who), EXECUTE))
         if parent is None:
             return None
         node = self.union.child(parent, name)

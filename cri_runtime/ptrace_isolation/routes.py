@@ -33,8 +33,8 @@ class RecordingWalk(Walk):
         """The directory of the latest step, or None once any step has been in another mount."""
         self.name = b""
         """The name that the latest step has looked up."""
-        self.way: tuple[bytes, ...] | None = ()
-        """The host path of each directory outside the root file system, or None if the route cannot be remembered."""
+        self.way: tuple[Node, ...] | None = ()
+        """Each directory on the way that is outside the root file system, or None if the route cannot be remembered."""
 
     def _step(self, directory: Any, name: bytes, is_last: bool) -> File | bytes:
         node: Node = directory.node
@@ -49,26 +49,28 @@ class RecordingWalk(Walk):
             mount.lowers or mount.shows or mount.refresh or mount.kind == PROC or len(node.upper) > DEEP_BYTES
         )
         if way is not None and is_plain and name != b".." and not isinstance(found, bytes):
-            self.way = (*way, node.upper)
+            self.way = (*way, node)
         return found
 
 
-def end_at(directory: Node, way: tuple[bytes, ...]) -> Node:
+def end_at(directory: Node, way: tuple[Node, ...]) -> Node:
     """Return the cache's entry for a route, which is a copy of its last directory."""
     end = Node(directory.path, directory.mount, directory.upper, directory.in_upper, directory.lowers, directory.st)
     end.way = way
     return end
 
 
-def follow(end: Node, searches_all: bool) -> Node | None:
+def follow(end: Node, may_enter: Callable[[Node], bool]) -> Node | None:
     """Return the directory at the end of a route through a bind mount, or None if the path must be walked again.
 
-    ``searches_all`` says whether the thread may enter every directory.
+    ``may_enter`` checks the thread's permission for a directory that is not open to all users.
     """
-    needed = stat.S_IFDIR | (0o700 if searches_all else 0o711)
     try:
-        for host in end.way:
-            if (st := os.lstat(host)).st_mode & (0o170000 | needed) != needed:
+        for step in end.way:
+            mode = (st := os.lstat(step.upper)).st_mode
+            if mode & 0o170700 != stat.S_IFDIR | 0o700:
+                return None
+            if mode & 0o011 != 0o011 and not may_enter(Node(step.path, step.mount, step.upper, True, (), st)):
                 return None
     except OSError:
         return None

@@ -105,7 +105,7 @@ class Node:
         self.lowers = lowers
         self.st = st
         self.status = b""
-        self.way: tuple[bytes, ...] = ()
+        self.way: tuple[Node, ...] = ()
 
     @property
     def host(self) -> bytes:

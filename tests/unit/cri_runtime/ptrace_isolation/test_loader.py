@@ -95,6 +95,29 @@ def test_a_dynamic_program_is_mapped_with_its_permissions_and_zeros(run, tmp_pat
     assert ctypes.string_at(base + PAGE + 600, PAGE) == b"data".ljust(PAGE, b"\0")
 
 
+@pytest.mark.parametrize(
+    ("pages", "expected"),
+    [
+        ((0, 1, 2, 3), ["r--p", "r-xp", "r--p", "rw-p"]),
+        ((0, 1, 3, 4), ["r--p", "r-xp", "---p", "r--p", "rw-p"]),
+    ],
+    ids=["without a gap", "with a gap"],
+)
+@pytest.mark.parametrize("constants_offset", [0, 2 * PAGE])
+def test_each_segment_shows_its_own_part_of_the_file(run, tmp_path, pages, expected, constants_offset):
+    if os.statvfs(tmp_path).f_flag & os.ST_NOEXEC:
+        pytest.skip("needs a temporary directory in which programs may run")
+    offsets = 0, PAGE, constants_offset, 3 * PAGE
+    rows = [*zip((R, R | X, R, R | W), offsets, pages, strict=True)]
+    segments = [SEGMENTS[0], *((LOAD, flags, offset, page * PAGE, 600, 600) for flags, offset, page in rows)]
+    content = program(segments).ljust(PAGE) + b"".join(letter * PAGE for letter in (b"a", b"b", b"c"))
+    elf = elf_of(tmp_path / "app", content)
+    base = run(Image(b"app", elf, elf))[0][AT_ENTRY] - CODE_OFFSET
+    assert [permissions_at(base + page * PAGE) for page in range(len(expected))] == expected
+    for _, offset, page in rows:
+        assert ctypes.string_at(base + page * PAGE, 600) == content[offset : offset + 600]
+
+
 def test_a_static_program_is_left_as_the_kernel_has_loaded_it(run, tmp_path):
     elf = elf_of(tmp_path / "app", program(SEGMENTS[1:]))
     vector, name = run(Image(b"app", elf, None))

@@ -13,6 +13,8 @@ from knarr.cri_runtime.ptrace_isolation.workspace import Workspace
 from knarr.cri_runtime.syscalls.model.credentials import ALL_CAPABILITIES, Credentials
 from knarr.cri_runtime.syscalls.threads import Directories
 from knarr.cri_runtime.syscalls.walk import CWD
+from knarr.linux.layer_formats import layer_format
+from knarr.linux.owner_records import XATTR
 
 ROOT = Credentials(0, 0).changed(effective=ALL_CAPABILITIES)
 THREAD = SimpleNamespace(tid=os.getpid(), credentials=ROOT, directories=Directories())
@@ -72,6 +74,23 @@ def test_a_path_through_a_volume_is_looked_up_every_time(paths, top):
     assert node_at(paths, "/etc/volume/link").path == b"/etc/file"
     link.unlink()
     assert node_at(paths, "/etc/volume/link") is None
+
+
+def test_a_route_through_a_private_directory_serves_its_owner_until_that_changes(paths, top, monkeypatch):
+    def find():
+        return paths.find(THREAD, CWD, b"/etc/volume/private/file", who=Credentials(7, 7)).node
+
+    monkeypatch.setattr(layer_format(), "root_on_disk", (os.geteuid(), os.getegid()))
+    (private := top / "volume/private").mkdir(0o700)
+    (private / "file").touch()
+    os.setxattr(private, XATTR, b"7:7")
+    find()
+    with monkeypatch.context() as patch:
+        patch.delattr(UnionPaths, "_walk")
+        assert find().path == b"/etc/volume/private/file"
+    os.setxattr(private, XATTR, b"8:8")
+    with pytest.raises(PermissionError):
+        find()
 
 
 def test_the_source_of_a_bind_mount_may_come_back(paths, top):
