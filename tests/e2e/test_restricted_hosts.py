@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.root, pytest.mark.needs("ip"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.root, pytest.mark.needs("ip", "pgrep"), pytest.mark.timeout(300)]
 
 WITHOUT_CAPABILITIES = ("setpriv", "--bounding-set=-sys_admin,-net_admin")
 WITHOUT_ISOLATION = ("env", "KNARR_ISOLATION=namespaces", *WITHOUT_CAPABILITIES)
@@ -31,7 +31,10 @@ def ctl(prefix, state_dir, *words):
 
 
 def new_host(setup):
-    return [*NEW_HOST, "sh", "-ec", f'mount -t tmpfs none /run; ip link set lo up; {setup}; "$@"', "sh"]
+    # The host's processes end with the script, but the keeper of a test run must first remove its cgroups.
+    wait = "trap 'while pgrep -f [.]keeper_process >/dev/null; do sleep 0.2; done' EXIT"
+    mounts = "mount -t tmpfs none /run; mount -t tmpfs none /dev/shm"
+    return [*NEW_HOST, "sh", "-ec", f'{wait}; {mounts}; ip link set lo up; {setup}; "$@"', "sh"]
 
 
 def test_the_demo_runs_pods_where_namespaces_are_denied(state_dir):
@@ -127,7 +130,6 @@ def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir
     assert result.returncode == 0 and f'"{isolation}"' in result.stdout, result.stderr
 
 
-@pytest.mark.long
 def test_the_demo_falls_back_to_simulated_nodes_and_says_so(state_dir):
     result = ctl(WITHOUT_ISOLATION, state_dir, "demo")
     assert result.returncode == 0, result.stdout + result.stderr
