@@ -154,7 +154,7 @@ def check_copies(
 @pytest.mark.parametrize("direction", ["in", "out"])
 @pytest.mark.parametrize(
     ("image", "user", "system"),
-    [("gnu:1", 1000, "linux"), long("busy:1", 0, "macos"), long("gnu:1", 0, "linux"), long("busy:1", 1000, "linux")],
+    [("gnu:1", 1000, "linux"), ("busy:1", 0, "macos"), long("gnu:1", 0, "linux"), long("busy:1", 1000, "linux")],
 )
 def test_cp_with_a_pod(host: Host, image: str, user: int, system: str, direction: str) -> None:
     cp = f"PYTHONPATH={PROJECT}/tests/contract/portability/macos ctl cp" if system == "macos" else "ctl cp"
@@ -174,7 +174,7 @@ def test_cp_with_a_pod(host: Host, image: str, user: int, system: str, direction
 @pytest.mark.parametrize("direction", ["in", "out"])
 @pytest.mark.parametrize("form", ["contents", long("directory")])
 @pytest.mark.parametrize(
-    "command", ["ctl container cp", long("docker cp -a"), long("ctl container cp -a"), long("docker cp")]
+    "command", ["ctl container cp", "docker cp -a", long("ctl container cp -a"), long("docker cp")]
 )
 def test_cp_with_a_container(host: Host, command: str, form: str, direction: str) -> None:
     directory = new_directory(host)
@@ -254,7 +254,7 @@ def developing(directory: Directory, place: str, **rule: object) -> Iterator[Sid
 
 
 @pytest.mark.parametrize("user", [1000, long(0)])
-@pytest.mark.parametrize(("place", "action"), [("engine", "sync"), ("pods", "sync"), long("pods", "sync+restart")])
+@pytest.mark.parametrize(("place", "action"), [("engine", "sync"), ("pods", "sync"), ("pods", "sync+restart")])
 def test_sync(host: Host, place: str, action: str, user: int) -> None:
     """On pods, sync+restart adds the files to the image."""
     directory = new_directory(host)
@@ -317,7 +317,6 @@ def test_copy_back(host: Host, place: str, user: int) -> None:
     require_no_faults(find_faults(source, before, local.read(), promise))
 
 
-@pytest.mark.long
 def test_a_full_backup(host: Host) -> None:
     volume = in_new_container(host, "-v saved:/trees gnu:1")
     with running_pod(host, "saved", claim={}) as claim:

@@ -99,10 +99,9 @@ def chart(cluster, helm, tmp_path):
     ("seed", "failures"),
     [
         pytest.param(1, [False, True, False], id="short"),
-        *((seed, [True, False, True, True, False, False]) for seed in (1, 2, 3)),
+        *(pytest.param(seed, [True, False, True, True, False, False], marks=pytest.mark.long) for seed in (1, 2, 3)),
     ],
 )
-@pytest.mark.long
 def test_any_edits_and_failures_end_like_a_fresh_installation(chart, seed, failures):
     rng = random.Random(seed)
     kinds = ["Service", "ConfigMap", "Secret", "Deployment", "StatefulSet", "Job"]
@@ -190,7 +189,6 @@ def test_a_generated_password_lasts_as_long_as_the_data_and_a_copy_gets_neither(
 
 
 @mainly_with(4)
-@pytest.mark.long
 def test_a_release_is_tried_again_until_a_webhook_responds(chart, capsys):
     webhook = {
         "name": "check.example.test",
@@ -263,7 +261,6 @@ def test_the_fixture_leaves_an_object_that_no_chart_has_created(chart, annotatio
 
 
 @mainly_with(4)
-@pytest.mark.long
 def test_the_fixture_fails_early_with_the_cause_if_a_hook_cannot_start(chart):
     job = hook("pre-install")
     job["spec"]["template"]["spec"]["nodeSelector"] = {"disk": "missing"}

@@ -176,7 +176,6 @@ def app(host: Host, request: pytest.FixtureRequest) -> Directory:
     return directory
 
 
-@pytest.mark.long
 def test_the_tutorial_does_what_it_shows(host: Host) -> None:
     text = (PROJECT / "docs/start/first-app.md").read_text()
     blocks = re.findall(r"^```console\n(.*?)^```$", text, re.M | re.S)
@@ -248,8 +247,9 @@ def test_manifests_are_watched_through_failures(app: Directory) -> None:
     assert "only to the cluster of 'ctl up'" in app.sh("ctl dev --server 127.0.0.1:1", check=False)
 
 
-@pytest.mark.parametrize(("command", "down"), [("dev", "dev --down"), ("compose watch", "compose down")])
-@pytest.mark.long
+@pytest.mark.parametrize(
+    ("command", "down"), [("dev", "dev --down"), pytest.param("compose watch", "compose down", marks=pytest.mark.long)]
+)
 def test_rebuilds_leak_no_descriptors_or_threads(app: Directory, command: str, down: str) -> None:
     program = "print(open('/site/index.html').read(), flush=True); import server"
     service = {"build": ".", "command": ["python3", "-c", program], "stop_grace_period": "0s"}

@@ -86,7 +86,6 @@ def shop(app: Directory, helm: None) -> Iterator[Shop]:
 
 
 @mainly_with(4)
-@pytest.mark.long
 def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(shop: Shop) -> None:
     shop.template("app", workload("web"), hook("check", "test"), hook("migrate", "pre-upgrade"))
     shop.template("seed", hook("seed", "pre-install", "time.sleep(1); exit(1)", ttlSecondsAfterFinished=1))
@@ -108,7 +107,6 @@ def test_hooks_and_tests_run_the_built_image_and_a_failed_install_is_repeated(sh
 
 
 @mainly_with(4)
-@pytest.mark.long
 def test_optional_objects_are_omitted_until_their_kind_is_installed(shop: Shop) -> None:
     monitor = "apiVersion: monitoring.coreos.com/v1\nkind: ServiceMonitor\nmetadata: {name: web}\n"
     shop.template("app", workload("web"))
@@ -173,7 +171,6 @@ def test_the_release_is_what_helm_installs(shop: Shop) -> None:
         ),
     ],
 )
-@pytest.mark.long
 def test_an_install_and_an_upgrade_recover_from_sigkill(
     shop: Shop, outcomes: dict[str, str], history: list[str]
 ) -> None:
@@ -309,8 +306,7 @@ def test_a_remote_chart_is_installed_in_its_namespace_although_another_release_f
     assert shop.helm("list --short") == "remote\n"
 
 
-@pytest.mark.parametrize("directory", ["chart/templates", "k8s"])
-@pytest.mark.long
+@pytest.mark.parametrize("directory", ["chart/templates", pytest.param("k8s", marks=pytest.mark.long)])
 def test_a_first_run_gets_what_it_needs_and_each_printed_url_works(app: Directory, directory: str) -> None:
     """The workload has no image, and its namespace, its classes and its Secret do not exist."""
     namespace = app.path.name

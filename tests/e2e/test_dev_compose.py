@@ -190,7 +190,6 @@ def test_a_url_that_fails_is_reported_and_down_takes_the_file(project: Directory
     assert "web" not in project.sh(f"ctl container ps -a --filter name={project.path.name}")
 
 
-@pytest.mark.long
 def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory) -> None:
     def write_hook(code: str) -> None:
         show = "import time; print('serving', open('/data/state').read(), flush=True); time.sleep(600)"

@@ -59,7 +59,6 @@ def check_corrections(app: Directory, watch: str, compose: str) -> None:
         app.sh(f"rm -f site/late; {compose} stop")
 
 
-@pytest.mark.long
 def test_a_new_run_corrects_only_the_synced_files(app: Directory, dev: str) -> None:
     check_corrections(app, dev, compose_of(app))
 
@@ -124,7 +123,6 @@ def test_saving_mounted_code_restarts_a_crashed_service(app: Directory, dev: str
     assert (app.path / "site/runs").read_text() == "run\nrun\n", "its own writes do not restart it"
 
 
-@pytest.mark.long
 def test_urls_follow_a_container_and_only_its_members_resolve_services(app: Directory, dev: str) -> None:
     namespace = f"-n {app.path.name}"
     web = {"build": ".", "ports": ["127.0.0.1:8530:8000"], "networks": ["knarr"]}

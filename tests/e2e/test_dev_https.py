@@ -78,7 +78,6 @@ def port_of(host: Host) -> str:
     return "" if host.is_root else ":20443"
 
 
-@pytest.mark.long
 def test_projects_of_one_name_get_their_own_urls_on_pods_and_on_the_engine(host: Host) -> None:
     first, second = project(host, "one/shop", "web", 8500), project(host, "two/shop", "web", 8501)
     url = f"https://web.shop.localhost{port_of(host)}"

@@ -109,8 +109,7 @@ def collecting_alarms(app: Directory) -> Iterator[list[str]]:
         collector.result()
 
 
-@pytest.mark.parametrize("source", ["manifests", "engine"])
-@pytest.mark.long
+@pytest.mark.parametrize("source", ["manifests", pytest.param("engine", marks=pytest.mark.long)])
 def test_a_healthy_project_raises_no_alarm(app: Directory, dev: str, source: str) -> None:
     if source == "manifests":
         backend = {"service": {"name": "web", "port": {"number": 8100}}}
@@ -287,7 +286,6 @@ def test_a_server_is_ready_only_when_it_listens(app: Directory, dev: str) -> Non
         output.expect("web is ready")
 
 
-@pytest.mark.long
 def test_an_ingress_gets_no_warning_while_its_backend_is_not_built(app: Directory, dev: str) -> None:
     ingress = app.sh("ctl create ingress web --rule 'late.localhost/*=web:8100' --dry-run=client -o json")
     app.save("k8s/ingress.yaml", re.sub(r'"default"', f'"{app.path.name}"', ingress))

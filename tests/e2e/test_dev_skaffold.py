@@ -92,7 +92,6 @@ def test_objects_from_before_the_file_was_read_are_kept(host: Host) -> None:
 
 
 @pytest.mark.needs("helm")
-@pytest.mark.long
 def test_a_release_with_inferred_sync(host: Host) -> None:
     config = """
 build: {artifacts: [{image: site, sync: {infer: ['**/*.html']}}]}

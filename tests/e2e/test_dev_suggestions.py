@@ -98,7 +98,6 @@ def test_an_object_of_the_user(shop: Shop, pattern: str) -> None:
 
 @pytest.mark.needs("helm")
 @pytest.mark.parametrize("pattern", ["ctl label .*", "ctl delete [^']*"])
-@pytest.mark.long
 def test_an_object_in_the_way_of_a_chart(shop: Shop, pattern: str) -> None:
     secret = manifest("Secret", "login")
     shop.create(secret)
@@ -111,7 +110,6 @@ def test_an_object_in_the_way_of_a_chart(shop: Shop, pattern: str) -> None:
 
 
 @pytest.mark.parametrize("is_original_gone", [False, True])
-@pytest.mark.long
 def test_a_copy_of_a_project(shop: Shop, is_original_gone: bool) -> None:
     shop.define(idle_job("web"))
     shop.start()
@@ -123,7 +121,6 @@ def test_a_copy_of_a_project(shop: Shop, is_original_gone: bool) -> None:
     shop.follow("ctl dev .* --take-over .*")
 
 
-@pytest.mark.long
 def test_a_claim_that_cannot_be_changed(shop: Shop) -> None:
     shop.define(idle_job("web"), claim("data", "standard"))
     shop.start()
@@ -133,7 +130,6 @@ def test_a_claim_that_cannot_be_changed(shop: Shop) -> None:
     until(lambda: "/data" not in shop.sh(f"ctl get pvc -o name -n {shop.namespace}"), "the deletion", TIMEOUT_S)
 
 
-@pytest.mark.long
 def test_a_project_on_the_engine(shop: Shop) -> None:
     volumes = {"own": {}, "outer": {"external": True}}
     shop.define(
@@ -145,7 +141,6 @@ def test_a_project_on_the_engine(shop: Shop) -> None:
     assert shop.namespace not in shop.sh("ctl container volume ls")
 
 
-@pytest.mark.long
 def test_a_service_that_is_stopped(shop: Shop) -> None:
     shop.define({"services": {"db": SERVICE}}, file="compose.yaml")
     execute = f"{shop.dev} --exec db -- sh -c true"

@@ -42,7 +42,7 @@ class Host(Computer):
         return self.ctl(*RUN, "--rm", *flags, "box", "python3", "-uc", PRELUDE + textwrap.dedent(program))
 
 
-@pytest.fixture(scope="module", params=[pytest.param("subordinate IDs", marks=pytest.mark.long), "single ID", "ptrace"])
+@pytest.fixture(scope="module", params=["subordinate IDs", "single ID", "ptrace"])
 def host(request):
     isolation = "ptrace" if request.param == "ptrace" else "namespaces"
     with Host(has_ids=request.param == "subordinate IDs", isolation=isolation) as host:
@@ -552,8 +552,6 @@ def test_a_change_by_another_container_shows_at_once(host):
 
         assert after("chown 6 /v/a/b/file") == "1:6:644"
         assert after("cd /v/a/b; rm other; touch other", "other") == "0:0:644"  # ext4 reuses the inode number
-        if has_single_id(host):  # the emulator remembers for a second that a user may enter a directory
-            return
         assert after("chmod 700 /v/a") == "EACCES"
         assert after("chown 7 /v/a") == "1:6:644"
         assert after("chown 8 /v/a") == "EACCES"

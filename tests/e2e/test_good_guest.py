@@ -20,7 +20,7 @@ from knarr.linux import procfs
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900), pytest.mark.needs("newuidmap", "busybox", "nft")]
 
 ENDINGS = ("deletion", "stop", "restart", "logout", "crash", "killed_purge")
-IN_CI = (("root", "up", "stop"), ("user", "up", "killed_purge"))
+IN_CI = (("root", "kind", "deletion"), ("root", "up", "stop"), ("user", "up", "killed_purge"))
 
 
 @pytest.fixture

@@ -382,7 +382,6 @@ volumes: {data: {}}
 """
 
 
-@pytest.mark.long
 def test_dev_builds_a_local_service_only_after_its_program(project: Directory) -> None:
     project.save("compose.yaml", COMPOSE)
     project.save("Dockerfile", "FROM tools\nENV WORD=image\nCOPY server.py /\nCOPY built /\n")  # it lacks that file

@@ -48,9 +48,7 @@ def switch(host: Computer, isolation: str) -> None:
     host.isolation = isolation
 
 
-@pytest.mark.parametrize(
-    "host", ["root", "single-id", pytest.param("subordinate-ids", marks=pytest.mark.long)], indirect=True
-)
+@pytest.mark.parametrize("host", ["root", "single-id", "subordinate-ids"], indirect=True)
 def test_files_that_were_written_with_ptrace_keep_their_owners_and_modes(host: Computer) -> None:
     host.isolation = "ptrace"
     host.ctl("image", "from-host", "busybox", "--tag=box")
@@ -68,9 +66,8 @@ def test_files_that_were_written_with_ptrace_keep_their_owners_and_modes(host: C
     assert host.ctl("container", "start", "--attach", "kept") == expected
 
 
-@pytest.mark.parametrize("host", [pytest.param("root", marks=pytest.mark.long), "single-id"], indirect=True)
+@pytest.mark.parametrize("host", ["root", "single-id"], indirect=True)  # ptrace refuses the files of subordinate IDs
 def test_a_volume_keeps_its_owners_through_a_time_with_ptrace(host: Computer) -> None:
-    """No variant has subordinate IDs, because ptrace refuses their files."""
     host.isolation = "namespaces"
     host.ctl("image", "from-host", "busybox", "--tag=box")
     shell = "--rm", "--volume=data:/data", "box", "sh", "-ec"
@@ -85,7 +82,7 @@ def test_a_volume_keeps_its_owners_through_a_time_with_ptrace(host: Computer) ->
 
 @pytest.mark.parametrize(
     ("host", "isolation"),
-    [("root", "namespaces"), pytest.param("single-id", "namespaces", marks=pytest.mark.long), ("single-id", "ptrace")],
+    [("root", "namespaces"), ("single-id", "namespaces"), ("single-id", "ptrace")],
     indirect=["host"],
 )
 def test_only_the_pause_of_a_commit_ends_when_the_engine_dies(host: Computer, isolation: str) -> None:

@@ -105,7 +105,7 @@ class Host(Computer):
         until(lambda: self.get(address) == expected, timeout_s=120)
 
 
-@pytest.fixture(scope="module", params=[pytest.param("root", marks=pytest.mark.long), "rootless"])
+@pytest.fixture(scope="module", params=["root", "rootless"])
 def host(request):
     with Host(request.param == "root") as host:
         try:

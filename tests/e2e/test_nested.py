@@ -112,7 +112,6 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
             host.ctl("down", "--purge")
 
 
-@pytest.mark.long
 def test_a_privileged_container_is_a_full_cluster_that_survives_a_restart(host: Host) -> None:
     with host.container("--privileged", "-p", "30080:30080"):
         assert not host.problems()

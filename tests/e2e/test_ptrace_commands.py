@@ -151,7 +151,6 @@ def test_a_kind_cluster_maps_ports_to_the_pods_of_its_workers(host):
         host.ctl("kind", "delete", "cluster")
 
 
-@pytest.mark.long
 def test_a_backup_brings_the_pods_back_after_a_purge(host):
     backup = str(host.home / "backup")
     host.ctl("backup", "create", "--full", backup)

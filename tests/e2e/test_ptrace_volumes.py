@@ -245,9 +245,7 @@ def check_change_to_namespaces(cluster: Cluster) -> None:
     assert cluster.sh("data", "cat /words/word; stat -Lc :%g:%a /words/word", "user") == ["old:2000:444"]
 
 
-@pytest.mark.parametrize(
-    "kind", [Computer, pytest.param(RootComputer, marks=pytest.mark.long)], ids=["single-id", "root"]
-)
+@pytest.mark.parametrize("kind", [Computer, RootComputer], ids=["single-id", "root"])
 def test_data_is_kept_and_secrets_are_not_when_the_cluster_stops_and_gets_namespaces(kind):
     with kind(has_ids=False, isolation="ptrace") as host:
         try:

@@ -113,7 +113,7 @@ class Host(Computer):
         return next(int(row[2]) for row in rows if row[:1] == [component])
 
 
-@pytest.fixture(scope="module", params=[pytest.param("root", marks=pytest.mark.long), "rootless"])
+@pytest.fixture(scope="module", params=["root", "rootless"])
 def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     """A host whose cluster has started while a program had the port."""
     with Host(request.param == "root") as host:
@@ -184,7 +184,6 @@ def test_a_load_balancer_takes_the_port_where_it_is_published_on_localhost(host:
     host.wait_for(REGISTRY)
 
 
-@pytest.mark.long
 def test_a_mapping_of_another_cluster_takes_the_port(host: Host) -> None:
     host.run("ctl", "kind", "create", "cluster", "--config=-", input=KIND)
     host.run("sh", "-ec", 'eval "$(ctl env --docker)"; ctl kind load docker-image box:1')
@@ -245,7 +244,6 @@ def test_another_user_cannot_serve_roots_images(root_host: Host) -> None:
         assert "not found" in host.run(*pull, check=False).stderr.lower(), "the user's server has no such image"
 
 
-@pytest.mark.long
 def test_a_redirect_that_outlives_the_cluster_is_explained(root_host: Host) -> None:
     host = root_host
     for pid in [host.pid_of(name) for name in ("supervisor", "proxy", "registry")]:

@@ -131,20 +131,17 @@ def test_doctor_repairs_a_stopped_component_an_exposed_key_and_an_expiring_certi
     cluster.repair("cluster-components", "cluster-keys", "cluster-certificates")
 
 
-@pytest.mark.long
 def test_doctor_repairs_a_hanging_component(cluster):
     cluster.run(f"kill -STOP {cluster.find('scheduler').pid}")
     cluster.repair("cluster-components")
 
 
-@pytest.mark.long
 def test_doctor_moves_a_running_cluster_that_has_lost_a_port(cluster):
     cluster.kill("scheduler")
     with cluster.listening(LocalCluster.load(cluster.layout).settings.port("scheduler")):
         cluster.repair("network-ports")
 
 
-@pytest.mark.long
 def test_doctor_opens_a_firewall_and_repairs_a_dead_redirect(cluster):
     cluster.kill("registry")
     cluster.kill("proxy")  # it would open the firewall by itself
@@ -173,7 +170,6 @@ def test_doctor_repairs_the_proxy_variables_and_a_noexec_mount(host):
     assert host.commands(repaired, ctl).keys().isdisjoint({"network-proxy", "disk-options"})
 
 
-@pytest.mark.long
 def test_kit_creates_a_missing_snapshot_and_replaces_a_damaged_one(host):
     use = "ctl test-cluster --no-containers --snapshot 'my snapshot' -- true"
 
@@ -188,7 +184,6 @@ def test_kit_creates_a_missing_snapshot_and_replaces_a_damaged_one(host):
     host.run(use)
 
 
-@pytest.mark.long
 def test_kit_suggests_a_cluster_without_containers_to_a_user_without_privileges(host):
     restricted = "KNARR_ISOLATION=namespaces setpriv --bounding-set=-sys_admin,-net_admin"
     message = host.run(f"{restricted} ctl test-cluster -- true", check=False).stderr

@@ -98,9 +98,7 @@ def run_pod(host: Computer, name: str, command: list[str], user: int, claim: dic
     return ctl("logs", name)
 
 
-@pytest.mark.parametrize(
-    "commit", ["", pytest.param(releases.BEFORE_ENFORCED_MODES, marks=pytest.mark.long)], ids=["current", "0.8"]
-)
+@pytest.mark.parametrize("commit", ["", releases.BEFORE_ENFORCED_MODES], ids=["current", "0.8"])
 def test_volumes_containers_and_images_stay_usable(commit: str) -> None:
     with single_id_host() as host:
         release = str(releases.unpack(commit, host.home / "release")) if commit else ""
@@ -161,7 +159,6 @@ def test_the_owners_in_volumes_survive_clones_restarts_and_backups_and_become_re
             check(stage)
 
 
-@pytest.mark.long
 def test_the_snapshot_of_a_test_cluster_has_the_owners_in_its_volumes() -> None:
     pods = [pod_of("c", ["sh", "-ec", script], 0, CLAIM) for script in (FILL, LIST)]
     arguments = map(json.dumps, ([*TOOLS[:-1], "--tag=db:1"], CLAIM, *pods))

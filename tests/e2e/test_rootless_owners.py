@@ -142,17 +142,12 @@ def one(request):
         yield host
 
 
-CHANGES_IN_CI = ("forms of chown", "renames and links", "setgid directories")
-
-
 def needs_namespaces(host: Host) -> None:
     if host.isolation == "ptrace":
         pytest.skip("does not apply: pods, debuggers and 32-bit programs need namespaces")
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in CHANGES_IN_CI else pytest.mark.long) for name in CHANGES]
-)
+@pytest.mark.parametrize("name", CHANGES)
 def test_a_layer_has_the_owners_that_its_step_set(many, one, name):
     many.build(step("sh", "-ec", CHANGES[name]))
     assert "warning" not in one.build(step("sh", "-ec", CHANGES[name]))
@@ -161,7 +156,7 @@ def test_a_layer_has_the_owners_that_its_step_set(many, one, name):
     assert one.last_layer("result") == expected
 
 
-@pytest.mark.parametrize("name", [pytest.param("renames and links", marks=pytest.mark.long), "other users"])
+@pytest.mark.parametrize("name", ["renames and links", "other users"])
 def test_commit_export_and_cp_have_the_owners_that_a_container_set(many, one, name):
     results = []
     for host in (many, one):

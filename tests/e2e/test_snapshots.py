@@ -128,7 +128,6 @@ def test_a_copy_without_containers_has_sized_nodes_and_is_kept_after_a_failure()
         assert not Path(remove.split()[-1]).exists()
 
 
-@pytest.mark.long
 def test_a_copy_without_root_has_the_data_and_evicts_pods_that_exceed_its_node() -> None:
     with Computer() as user:
         (user.home / "app.yaml").write_text(APP)

@@ -11,7 +11,7 @@ from support.stalls import COMMANDS, IMAGE, Site
 
 pytestmark = [pytest.mark.root, pytest.mark.needs("kubectl", "docker", "busybox"), pytest.mark.timeout(600)]
 
-IN_CI = {("all", 20)}
+IN_CI = {("store", 20), ("cri_runtime", 5), ("all", 20)}
 MATRIX = [
     pytest.param(target, pause_s, marks=() if (target, pause_s) in IN_CI else pytest.mark.long)
     for pause_s in (5, 20, 120)

@@ -232,7 +232,6 @@ def test_other_programs_get_a_cluster_where_namespaces_are_denied(project: Proje
     assert "--no-containers" in refused.stderr
 
 
-@pytest.mark.long
 def test_an_app_is_built_from_the_users_cache_and_failures_and_leniencies_are_reported(project: Project) -> None:
     project.write({"test_app.py": APP_TEST + FAILING_TEST + LENIENT_TEST})
     try:

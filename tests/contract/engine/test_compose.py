@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
-QUICK = {"ctl": ("edits", "flags", "secrets"), "docker": ("networks",)}
+QUICK = {"ctl": ("edits", "flags", "migrations", "secrets", "tests"), "docker": ("networks",)}
 CASES = [
     pytest.param(program, name, marks=() if name in quick else pytest.mark.long)
     for program, quick in QUICK.items()

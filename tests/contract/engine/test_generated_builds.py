@@ -61,20 +61,18 @@ ACCOUNTS = ("as_root", "with_subordinate_ids", "with_one_id")
 """The fixtures that run our engine."""
 PTRACE_CASES = {5: "tar", 8: "push", 17: "oci"}
 """Generated builds with exported owners, a read-only file in the context, and a changed program with capabilities."""
-FIXED_CASES = 1 + len(PTRACE_CASES)
-DELIVERIES_IN_CI = (*range(FIXED_CASES), *range(FIXED_CASES, FIXED_CASES + len(ROUTES) * len(ACCOUNTS), 4))
-"""Every fourth pair of a route and an account. With the fixed cases, they include each route and each account."""
+DELIVERIES_IN_CI = 1 + len(PTRACE_CASES) + len(ROUTES) * len(ACCOUNTS)
 TREES_PER_IMAGE = 10
 """Trees share an image, because starting containers takes most of the time."""
 RUN_STEPS = 4
 
 
 def sample(make_rows, in_ci):
-    """Return the test parameters that ``make_rows(seed, count)`` generates. CI runs the indexes in ``in_ci``."""
+    """Return the test parameters that ``make_rows(seed, count)`` generates. All but the first ``in_ci`` are long."""
     if SEED:
         return list(make_rows(int(SEED), int(COUNT)))
-    rows = enumerate(make_rows(chosen_seed(2), 250))
-    return [row if index in in_ci else pytest.param(*row, marks=pytest.mark.long) for index, row in rows]
+    rows = list(make_rows(chosen_seed(2), 250))
+    return [*rows[:in_ci], *(pytest.param(*row, marks=pytest.mark.long) for row in rows[in_ci:])]
 
 
 def dockerfiles(seed, count):
@@ -190,7 +188,7 @@ def without_root(prepared, has_ids, isolation=""):
         assert computer.restarted_components() == []
 
 
-@pytest.mark.parametrize(("case",), sample(dockerfiles, range(len(RARE) + 10)), ids=name_of)
+@pytest.mark.parametrize(("case",), sample(dockerfiles, len(RARE) + 10), ids=name_of)
 def test_both_engines_build_the_same_image(as_root, buildkit, case):
     runners = as_root, buildkit
     with ThreadPoolExecutor() as pool:
@@ -218,7 +216,7 @@ def test_other_programs_see_the_same_files_as_in_the_image_of_buildkit(request, 
     assert not found, f"{pformat(found, width=200)}\n{case.builds[0].dockerfile}\nbefore a commit: {case.script}"
 
 
-@pytest.mark.parametrize(("seed", "account"), sample(tree_groups, [ACCOUNTS.index("with_one_id")]))
+@pytest.mark.parametrize(("seed", "account"), sample(tree_groups, len(ACCOUNTS)))
 def test_a_step_starts_with_the_trees_that_the_previous_step_left(request, readers, seed, account):
     runner = request.getfixturevalue(account)
     names = [f"{seed}-{number}" for number in range(TREES_PER_IMAGE)]

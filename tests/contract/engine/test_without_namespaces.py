@@ -42,7 +42,7 @@ COUNTS = {
     "volumes": (6, 3),
 }
 """For each file, how many tests must pass at least, and how many may be expected failures at most."""
-SAMPLE = ("containers", "files", "health")
+SAMPLE = ("containers", "files", "health", "streams")
 FILES = sorted(path.stem.removeprefix("test_") for path in Path(__file__).parent.glob("test_*.py"))
 OTHERS = [name for name in FILES if name not in (*SAMPLE, "generated_builds", "without_namespaces")]
 """The generated builds are left out, because they already include an engine with ptrace."""

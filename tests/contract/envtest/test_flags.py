@@ -61,9 +61,7 @@ def test_other_flags_are_refused(flag: str, message: str) -> None:
         flags.parse([*REQUIRED, flag])
 
 
-@pytest.mark.parametrize(
-    "server", ["knarr", pytest.param("kubernetes", marks=[pytest.mark.needs("kube-apiserver"), pytest.mark.long])]
-)
+@pytest.mark.parametrize("server", ["knarr", pytest.param("kubernetes", marks=pytest.mark.needs("kube-apiserver"))])
 @pytest.mark.slow
 def test_optional_plugins_and_flags_take_effect(server: str, assets: Path, tmp_path: Path) -> None:
     program = assets / "kube-apiserver" if server == "knarr" else shutil.which("kube-apiserver")

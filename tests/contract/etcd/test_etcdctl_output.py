@@ -180,7 +180,6 @@ def test_the_output_for_keys_leases_and_members_matches_etcd(pair: tuple[Etcdctl
     compare(pair, formats, KEYS)
 
 
-@pytest.mark.long
 def test_the_output_for_users_and_roles_matches_etcd(pair: tuple[Etcdctl, Etcdctl], formats: Formats) -> None:
     compare(pair, formats, USERS)
     for command_line in ("user add root:pw", "user grant-role root root", "auth enable"):

@@ -85,7 +85,6 @@ def buildah(nodes: Any, tmp_path_factory: pytest.TempPathFactory) -> Any:
     return run
 
 
-@pytest.mark.long
 def test_buildah_agrees_on_commands(node: Any, buildah: Any, tmp_path: Path) -> None:
     context = tmp_path / "context"
     context.mkdir()

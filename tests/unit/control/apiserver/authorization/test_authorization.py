@@ -56,7 +56,7 @@ COLUMNS = ("nobody", "viewer", "editor", "admin", "n1", "scheduler")
 LETTERS = {"get": "g", "list": "l", "create": "c", "update": "u", "patch": "p", "delete": "d", "deletecollection": "D"}
 
 
-@pytest.fixture(params=["knarr", pytest.param("kubernetes", marks=pytest.mark.long)])
+@pytest.fixture(params=["knarr", pytest.param("kubernetes", marks=pytest.mark.slow)])
 def is_kubernetes(request: pytest.FixtureRequest) -> bool:
     return request.param == "kubernetes"
 
