@@ -28,7 +28,7 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -75,6 +75,7 @@ POD_DEVICE = re.compile(r"veth[0-9a-f]{11}")
 """Matches the veth devices of knarr's pods. They are bridge ports, so they need no forwarding setting."""
 CHAIN = "guard"
 SAME_DEVICE = "same_device"
+ALLOWED = "allowed_devices"
 HOST_WIDE = "host-wide"
 FORWARDED_BEFORE = "forwarded before: "
 BRIDGE_BEFORE = "bridge before: "
@@ -272,15 +273,24 @@ def _parse_record(comments: list[str]) -> Record:
 
 
 def _write_guard(family: Family, tables: Netlink, record: Record, users: Users, comments: list[str] | None) -> None:
-    allowed = [*users.devices, *_later_bridges(record, users), *(EXTERNAL_DEVICES if users.has_external else ())]
-    rules = _guard_rules(family, record, allowed)
-    if list(rules) != comments:
-        tables.request(*_replace_table(family.table, rules))
+    """Update the guard. The devices are in a set, so that a new network changes only one entry and no rule."""
+    allowed = {*map(nft.device_name, (*users.devices, *_later_bridges(record, users)))}
+    rules = _guard_rules(family, record, EXTERNAL_DEVICES if users.has_external else ())
+    present: set[bytes] = set()
+    if list(rules) == comments:
+        present = {name for name, _ in nft.parse_values(tables.request(nft.dump_elements(family.table, ALLOWED)))}
+        changes = nft.delete_values(family.table, ALLOWED, present - allowed)
+    else:
+        changes = _replace_table(family.table, rules)
+    changes += nft.add_values(family.table, ALLOWED, dict.fromkeys(allowed - present, b""))
+    if changes:
+        tables.request(*nft.transaction(changes))
 
 
-def _guard_rules(family: Family, record: Record, allowed: list[str]) -> dict[str, list[bytes]]:
-    """Build the nftables rules that restrict forwarding to the allowed devices, keyed by rule comment."""
+def _guard_rules(family: Family, record: Record, patterns: Sequence[str]) -> dict[str, list[bytes]]:
+    """Build the rules that forward only for the devices in the set ALLOWED or in ``patterns``, keyed by comment."""
     accept = nft.verdict(nft.ACCEPT)
+    is_allowed = nft.match_element(ALLOWED, 2, nft.R0)
     # br_netfilter shows the frames within a bridge to this hook. nftables compares two values only by way of a set.
     within_bridge = [
         *nft.match_device_kind("in", "bridge"),
@@ -292,9 +302,11 @@ def _guard_rules(family: Family, record: Record, allowed: list[str]) -> dict[str
     ]
     return {
         "the other IP version": [*nft.match_ipv4(equal=family is not IPV4), accept],
+        "from an allowed device": [nft.load_device_name("in", nft.R0), is_allowed, accept],
+        "to an allowed device": [nft.load_device_name("out", nft.R0), is_allowed, accept],
         **{
-            f"{word} {device}": [*nft.match_device(direction, device), accept]
-            for device in allowed
+            f"{word} {pattern}": [*nft.match_device(direction, pattern), accept]
+            for pattern in patterns
             for word, direction in (("from", "in"), ("to", "out"))
         },
         **{  # for IPv6, the setting of a device alone has forwarded nothing
@@ -309,19 +321,18 @@ def _guard_rules(family: Family, record: Record, allowed: list[str]) -> dict[str
 
 
 def _replace_table(table: str, rules: Mapping[str, list[bytes]]) -> list[Request]:
-    return nft.transaction(
-        [
-            nft.add_table(table),
-            nft.delete_table(table),
-            nft.add_table(table),
-            nft.add_dynamic_set(table, SAME_DEVICE, 1, (nft.TYPE_DEVICE, nft.TYPE_DEVICE), 4096),
-            nft.add_base_chain(table, CHAIN, "filter", nft.FORWARD, marks.BEFORE - 20),
-            *(
-                nft.insert_rule(nft.NFPROTO_INET, table, CHAIN, rule, nft.comment(comment))
-                for comment, rule in rules.items()
-            ),
-        ]
-    )
+    return [
+        nft.add_table(table),
+        nft.delete_table(table),
+        nft.add_table(table),
+        nft.add_dynamic_set(table, SAME_DEVICE, 1, (nft.TYPE_DEVICE, nft.TYPE_DEVICE), 4096),
+        nft.add_device_set(table, ALLOWED, 2),
+        nft.add_base_chain(table, CHAIN, "filter", nft.FORWARD, marks.BEFORE - 20),
+        *(
+            nft.insert_rule(nft.NFPROTO_INET, table, CHAIN, rule, nft.comment(comment))
+            for comment, rule in rules.items()
+        ),
+    ]
 
 
 def _delete_table(tables: Netlink, name: str) -> None:

@@ -22,6 +22,7 @@ from knarr.linux.nft.values import (
     R0,
     TCP_RST,
     be32,
+    device_name,
     verdict_value,
 )
 
@@ -80,8 +81,8 @@ def match_icmp_redirect() -> list[bytes]:
 
 def match_device(direction: str, name: str, equal: bool = True) -> list[bytes]:
     """Match the name of the incoming ("in") or outgoing ("out") device. A trailing ``*`` matches any suffix."""
-    padded = name[:-1].encode() if name.endswith("*") else name.encode().ljust(16, b"\0")
-    return [_meta(6 if direction == "in" else 7, R0), _compare(R0, padded, equal)]
+    padded = name[:-1].encode() if name.endswith("*") else device_name(name)
+    return [load_device_name(direction, R0), _compare(R0, padded, equal)]
 
 
 def match_device_kind(direction: str, kind: str) -> list[bytes]:
@@ -92,6 +93,11 @@ def match_device_kind(direction: str, kind: str) -> list[bytes]:
 def load_device(direction: str, register: int) -> bytes:
     """Load the index of the incoming (direction "in") or outgoing ("out") device into a register."""
     return _meta(4 if direction == "in" else 5, register)
+
+
+def load_device_name(direction: str, register: int) -> bytes:
+    """Load the name of the incoming (direction "in") or outgoing ("out") device into four registers."""
+    return _meta(6 if direction == "in" else 7, register)
 
 
 def match_network(end: str, address: bytes, mask: bytes, equal: bool = True) -> list[bytes]:

@@ -27,6 +27,7 @@ from knarr.linux.nft.values import (
     SET_INTERVAL,
     SET_MAP,
     SET_TIMEOUT,
+    TYPE_DEVICE_NAME,
     TYPE_IPV4,
     VERDICT,
     be32,
@@ -61,6 +62,12 @@ def add_set(table: str, name: str, number: int, key: tuple[int, ...]) -> Request
     return _add_set(table, name, number, 0, key)
 
 
+def add_device_set(table: str, name: str, number: int) -> Request:
+    """Create a set of device names. ``number`` is its id in the batch."""
+    byte_order = bytes([0, 4]) + (1).to_bytes(4, sys.byteorder)  # tells ``nft list`` that the keys are not big-endian
+    return _add_set(table, name, number, 0, (TYPE_DEVICE_NAME,), attr(13, byte_order))
+
+
 def add_dynamic_set(table: str, name: str, number: int, key: tuple[int, ...], size: int) -> Request:
     """Create a set that rules add to, with at most ``size`` elements. ``number`` is its id in the batch."""
     return _add_set(table, name, number, SET_DYNAMIC | SET_TIMEOUT, key, nested(9, attr(1, be32(size))))
@@ -68,7 +75,8 @@ def add_dynamic_set(table: str, name: str, number: int, key: tuple[int, ...], si
 
 def _add_set(table: str, name: str, number: int, flags: int, key: tuple[int, ...], extra: bytes = b"") -> Request:
     body = attr(1, table) + attr(2, name) + attr(3, be32(flags))
-    body += attr(4, be32(type_of(*key))) + attr(5, be32(4 * len(key))) + extra + attr(10, be32(number))
+    key_bytes = sum(16 if part == TYPE_DEVICE_NAME else 4 for part in key)
+    body += attr(4, be32(type_of(*key))) + attr(5, be32(key_bytes)) + extra + attr(10, be32(number))
     return request(NEWSET, NLM_F_CREATE, body, f"add nftables set {name}")
 
 

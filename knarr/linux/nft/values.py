@@ -15,7 +15,7 @@ GETTABLE, GETCHAIN, DELCHAIN, GETRULE, DELRULE, GETSET, DELSET = 1, 4, 5, 7, 8, 
 NFPROTO_ANY, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_BRIDGE, NFPROTO_IPV6 = 0, 1, 2, 7, 10
 
 R0, R1, R2, R3, R4, R5 = range(8, 14)
-TYPE_IPV4, TYPE_PROTO, TYPE_PORT, TYPE_MARK, TYPE_DEVICE = 7, 12, 13, 19, 20
+TYPE_IPV4, TYPE_PROTO, TYPE_PORT, TYPE_MARK, TYPE_DEVICE, TYPE_DEVICE_NAME = 7, 12, 13, 19, 20, 41
 """The type codes for the fields of set keys. They only affect how ``nft list`` displays the values."""
 
 DROP = 0
@@ -62,6 +62,11 @@ def ipv4(address: str) -> bytes:
 def port(number: int) -> bytes:
     """Encode a port as a register holds it: in network byte order, padded to 4 bytes."""
     return struct.pack("!HH", number, 0)
+
+
+def device_name(name: str) -> bytes:
+    """Encode the name of a network device as four registers hold it."""
+    return name.encode().ljust(16, b"\0")
 
 
 def protocol(number: int) -> bytes:

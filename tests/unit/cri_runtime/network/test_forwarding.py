@@ -150,6 +150,18 @@ async def test_only_containers_are_forwarded_until_the_last_network_is_gone(
     assert host_settings() == before
 
 
+async def test_another_network_changes_only_the_guards_set_of_devices(host: Host) -> None:
+    rules = f"nft --handle --stateless list chain inet {forwarding.IPV4.table} {forwarding.CHAIN}"
+    devices = f"nft list table inet {forwarding.IPV4.table} | grep -o 'ktest[0-9]' | sort"
+    first, second = host.network(1), host.network(2)
+    await first.setup()
+    before = sh(rules)
+    await second.setup()
+    assert (sh(rules), sh(devices).split()) == (before, ["ktest1", "ktest2"])
+    await first.teardown()
+    assert (sh(rules), sh(devices).split()) == (before, ["ktest2"])
+
+
 async def test_ipv6_is_forwarded_only_while_a_network_has_it(host: Host) -> None:
     host.networks.append(pods := BridgeNetwork("ktest0", "10.250.1.0/24", host.directory))
     await pods.setup()
