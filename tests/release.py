@@ -92,7 +92,7 @@ def main() -> int:
     """Return exit status 1 unless all jobs have passed."""
     parser = argparse.ArgumentParser(prog="python -m tests.release", description=__doc__)
     parser.add_argument("--seed", type=int, help="decides the sample; by default it follows from the version")
-    parser.add_argument("--minutes", type=float, default=90, help="stop after this time (%(default)s)")
+    parser.add_argument("--minutes", type=float, default=150, help="stop after this time (%(default)s)")
     parser.add_argument("paths", nargs="*", default=["tests"], help="only the tests in these files or directories")
     options = parser.parse_args()
     started = time.monotonic()

@@ -37,6 +37,7 @@ pytestmark = [
 PODS = int(os.environ.get("KNARR_TEST_PODS", "100"))
 PODS_AT_ONCE = 20
 SEQUENCES = max(1, PODS // 10)
+SERVICES, POLICIES = 500, 100
 WAIT_S = 300
 LIMITED = ("--pull=never", "--network=none", "--memory=32m", "--memory-swap=32m")
 GREEDY = ("awk", 'BEGIN { text = "x"; while (1) if (length(text) < 50000000) text = text text }')
@@ -134,6 +135,37 @@ def test_generated_pods(isolation: str) -> None:
             started = sum(run_pods(host, batch) for batch in batches)
         print(f"{started} of {PODS} pods have started a container.")
         assert started > PODS / 3, "only some of the generated pods are meant to be unable to start"
+
+
+@pytest.mark.parametrize("isolation", ["namespaces", "ptrace"])
+def test_many_services_and_policies(isolation: str) -> None:
+    def create(kind: str, version: str, specs: list[dict]) -> None:
+        objects = (
+            {"apiVersion": version, "kind": kind, "metadata": {"name": f"n{number}"}, "spec": spec}
+            for number, spec in enumerate(specs)
+        )
+        host.run("ctl", "create", "-f", "-", input="\n".join(map(json.dumps, objects)))
+
+    def reaches(client: str, service: int) -> bool:
+        fetch = ("timeout", "5", "wget", "-qO-", f"n{service}:8080/hostname")
+        return host.run("ctl", "exec", f"deployment/{client}", "--", *fetch, check=False).stdout.startswith("web-")
+
+    with single_id(isolation) as host:
+        host.ctl("up")
+        host.ctl("image", "tag", "box", "box:1")
+        for name, replicas in {"web": 5, "friend": 1, "stranger": 1}.items():
+            server = ("httpd", "-f", "-p", "8080", "-h", "/etc")
+            host.ctl("create", "deployment", name, "--image=box:1", f"--replicas={replicas}", "--", *server)
+            host.ctl("rollout", "status", f"deployment/{name}", f"--timeout={WAIT_S}s")
+        create("Service", "v1", [{"selector": {"app": "web"}, "ports": [{"port": 8080}]}] * SERVICES)
+        until(lambda: reaches("stranger", SERVICES - 1), "the last Service", WAIT_S)
+        friends = [{"podSelector": {"matchLabels": {"app": "friend"}}}]
+        rules = [{"from": friends, "ports": [{"port": port}]} for port in range(8081 - POLICIES, 8081)]
+        web = {"matchLabels": {"app": "web"}}
+        create("NetworkPolicy", "networking.k8s.io/v1", [{"podSelector": web, "ingress": [rule]} for rule in rules])
+        until(lambda: not reaches("stranger", 0) and reaches("friend", 0), "the last policy", WAIT_S)
+        for service in range(0, SERVICES, SERVICES // 5):
+            assert reaches("friend", service) and not reaches("stranger", service)
 
 
 @pytest.mark.parametrize("isolation", ["namespaces", "ptrace"])

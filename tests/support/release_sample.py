@@ -13,23 +13,13 @@ GROUPS = {
     r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,  # the tests of one version share a cluster
     # CI has run the same tests with knarr in place of etcd or containerd.
     r"tests/(?:contract/(?:cri|etcd|kubelet)|unit)/(.*\.py)::\w+\[.*(?:etcd|containerd)": 6,
-    r"tests/(?:contract/etcd|unit)/.*\.py": 12,
-    r"tests/contract/envtest/test_(certificate_chains|controller_scenarios|generated_requests|scheduler_situations)": 2,
     # Each guest takes a CPU for at least ten minutes. The desktop is an x86-64 guest with systemd.
     r"tests/guest/(?!test_(?:aarch64|desktop).py)|tests/long/.*\[guest-": 0,
-    # Each of the desktop's steps with a boot unit takes another ten minutes.
-    r"tests/guest/test_desktop.py::test_(?:the_unit|shutdown|the_next_login)": 0,
-    r"tests/guest/test_desktop.py::test_(systemd_runs|a_confined)": 1,
     r"tests/sim/(cluster|engine)/": 0,  # the campaigns run the same simulations with new seeds
     r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner is kept, because it resembles GitHub's runners
-    r"tests/long/.*\[(?:soak-.*|versions|host-runner)|tests/e2e/test_dev_growth.py": 1,
-    r"tests/long/.*\[(sim.*|hypothesis|bad-input)": 3,
-    r"tests/long/.*\[(differential-.*|chaos-.*|carried-trees)": 4,
-    r"tests/e2e/cluster/test_(address_changes|web_ui|why)": 1,
+    r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
     r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 0,
-    r"tests/e2e/test_(?:dev(?!_growth)\w*|chart_releases|intercept\w*).py::\w+": 14,
-    r"tests/e2e/test_(carried_trees|emulated_kernel|full_disk|good_guest|interruptions|kind|moves|nested|online"
-    r"|own_data|own_views|registry_port|remedies|snapshots|stalls).py": 5,
+    r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 12,
 }
 """How many groups of tests run, of those that a pattern matches. Tests form a group if the match, or the pattern's
 first parenthesis, is the same text."""
@@ -38,6 +28,7 @@ VARIANTS = {
     r"tests/guest/test_desktop.py": 1,
     r"tests/e2e/cluster/test_lessons.py": 1000,  # each lesson continues with the cluster of the one before
     r"tests/contract/engine/test_without_namespaces.py|tests/e2e/test_single_id_load.py": 1000,
+    r"tests/contract/engine/test_built_in_client.py|tests/e2e/test_(setup|minikube).py": 1000,  # for ctl setup
     r"tests/long/|tests/e2e/test_rootless.py|tests/e2e/cluster/test_releases.py|tests/guest/": 1000,
     r"tests/contract/ctl/test_kubectl_templates.py|tests/contract/engine/test_docker_templates.py": 200,
     r"tests/contract/control/differential/|tests/contract/engine/test_run_options.py": 50,

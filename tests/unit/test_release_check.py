@@ -72,7 +72,12 @@ def test_what_one_release_leaves_out_runs_in_another(tests):
     samples = [set(sample(tests, seed)) for seed in range(60)]
     never = set(tests).difference(*samples)
     assert all(re.search(r"\[(guest-|host-container|host-no-userns)", test) for test in never), never
-    assert all(len(chosen) < len(tests) - len(never) for chosen in samples)
+
+
+def test_a_release_runs_every_campaign_apart_from_the_guests_and_variants_of_hosts_and_soaks():
+    tests = [f"tests/long/test_campaigns.py::test_campaign[{name}]" for name in test_campaigns.CAMPAIGNS]
+    always = {test for test in tests if not re.search(r"\[(guest-|host-container|host-no-userns|soak-)", test)}
+    assert len(always) >= 16 and all(always <= set(sample(tests, seed)) for seed in range(20))
 
 
 def test_two_releases_share_no_seed_of_a_generated_case(monkeypatch):
