@@ -69,6 +69,11 @@ HEADLINES = (
         "Time to repeat the two-stage build of 20,000 files after editing one",
     ),
     Headline(
+        "Time for eight everyday jobs in a container, without namespaces (geometric mean)",
+        "jobs",
+        "Geometric mean of these times, in the container's own files (ptrace)",
+    ),
+    Headline(
         "Time for ten Testcontainers tests that share two containers",
         "suite",
         "Time for ten tests that share two containers",

@@ -51,9 +51,10 @@ def run(rounds: int, seconds: float) -> Section:
         facts=(
             "Each figure is the median time from a command's start to its exit, on a knarr cluster with "
             f"{PODS} pods. ctl and kubectl take turns, in {rounds} rounds of {RUNS_PER_ROUND} runs. "
-            "kubectl's discovery cache is filled. ctl runs commands in a preloaded background process, except "
-            "in the last row, which shows the cost of a first command. The manifest for `apply` is a List, which "
-            "makes kubectl read the whole OpenAPI document."
+            "kubectl's discovery cache is filled. For `get`, `describe` and `apply`, the API server does the work. ctl "
+            "runs the other commands in a preloaded background process, except in the last row, which shows the cost "
+            "of a first command. The manifest for `apply` is a List, which makes kubectl read the whole OpenAPI "
+            "document."
         ),
     )
     peer = f"kubectl {version(kubectl, 'version', '--client')}"
