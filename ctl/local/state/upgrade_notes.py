@@ -1,6 +1,6 @@
 """Prints notes about behavior changes after an upgrade.
 
-Each note's title appears in docs/upgrading.md, or in docs/upgrading-older.md, to which that page links.
+Each note's title appears in docs/upgrading.md.
 
 A note is shown once, and only on hosts that it affects. The state directory records the handled notes by title, so
 titles must never change.

@@ -24,8 +24,7 @@ def state(path, *files, is_old=True):
 
 
 def upgrade_guide():
-    docs = Path(__file__).parents[3] / "docs"
-    return (docs / "upgrading.md").read_text() + (docs / "upgrading-older.md").read_text()
+    return (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
 
 
 def printed_notes(layout):
@@ -72,7 +71,8 @@ def test_the_manual_has_a_section_for_each_older_version():
     manual = upgrade_guide()
     minor = int(VERSION.split(".")[1])
     assert f"the manual of knarr 0.{minor}." in manual
-    assert re.findall(r"^## From (.*)", manual, re.MULTILINE) == [f"0.{older}" for older in range(minor - 1, 0, -1)]
+    sections = [*(f"0.{older}" for older in range(minor - 1, 5, -1)), "0.5 or earlier"]
+    assert re.findall(r"^## From (.*)", manual, re.MULTILINE) == sections
 
 
 def test_the_manual_has_a_paragraph_for_each_note():
