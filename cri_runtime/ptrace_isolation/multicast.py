@@ -14,13 +14,12 @@ import struct
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation import interfaces
 from knarr.cri_runtime.ptrace_isolation.interfaces import Interface
 from knarr.cri_runtime.ptrace_isolation.network import Network, Socket, is_multicast
 from knarr.cri_runtime.syscalls.model.credentials import require
-from knarr.linux import compat, procfs
+from knarr.linux import compat
 from knarr.network.loopback import accounts, addresses
 from knarr.network.loopback.addresses import LOCALHOST, RELAY, Endpoint
 
@@ -34,7 +33,6 @@ _ADD, _ADD_SOURCE, _JOIN, _JOIN_SOURCE = JOINS = 35, 39, 42, 46
 _DROP, _DROP_SOURCE, _LEAVE_SOURCE = 36, 40, 47
 _MEMBER = "member-"
 """The start of the name of the link that lists a socket's groups. The socket's inode number follows."""
-_CONNECTED, _UNCONNECTED = "01", "07"
 _ANY_SOCKET = 2**32 - 1
 
 
@@ -122,12 +120,11 @@ def forget(netns: str, inode: int) -> None:
     addresses.write_link(f"{netns}/{_MEMBER}{inode}", "")
 
 
-def _udp_sockets(state: str) -> Iterator[tuple[Endpoint, int, bool]]:
+def _udp_sockets(is_connected: bool) -> Iterator[tuple[Endpoint, int, bool]]:
     """Yield the IPv4 address and the inode number of the host's UDP sockets, and whether their family is AF_INET6."""
-    for table in "udp", "udp6":
-        with suppress(FileNotFoundError):  # the kernel has no IPv6
-            for ip, port, inode, _ in {*procfs.sockets("self", table, state)}:
-                yield (socket.inet_ntoa(ip[-4:]), port), inode, table == "udp6"
+    for family in socket.AF_INET, socket.AF_INET6:
+        for ip, port, inode in accounts.udp_sockets(family, is_connected):
+            yield (socket.inet_ntoa(ip[-4:]), port), inode, family == socket.AF_INET6
 
 
 def receivers(network: Network, known: Socket, group: Endpoint, via: Interface) -> Iterator[tuple[Endpoint, int]]:
@@ -135,7 +132,7 @@ def receivers(network: Network, known: Socket, group: Endpoint, via: Interface) 
     ip, port = group
     inodes: dict[int, list[int]] = {}
     listeners: dict[int, Counter[tuple[Endpoint, bool]]] = {}
-    for real, inode, is_v6 in _udp_sockets(_UNCONNECTED):
+    for real, inode, is_v6 in _udp_sockets(is_connected=False):
         scope = addresses.scope_of(real)
         is_client = not scope and real[1] == port  # the host has chosen its port
         site = network.connections.claim_of_inode(inode)[0] if is_client else real[1] if scope else 0
@@ -155,7 +152,7 @@ def receivers(network: Network, known: Socket, group: Endpoint, via: Interface) 
 def _is_steered(address: Endpoint) -> bool:
     """Return whether the sockets at an address can be chosen by number. A connected one must never be chosen."""
     has_program = addresses.scope_of(address) and not compat.IS_GVISOR
-    return bool(has_program) and all(address != real for real, _, _ in _udp_sockets(_CONNECTED))
+    return bool(has_program) and all(address != real for real, _, _ in _udp_sockets(is_connected=True))
 
 
 def _receiving_pod(
@@ -185,7 +182,7 @@ def steering_program(known: Socket, prefers_newest: bool) -> bytes:
     """
     usual = _ANY_SOCKET
     if prefers_newest:
-        rows = (*_udp_sockets(_UNCONNECTED), *_udp_sockets(_CONNECTED))
+        rows = (*_udp_sockets(is_connected=False), *_udp_sockets(is_connected=True))
         usual = max(sum((real, is_v6) == (known.on_host, len(known.local) > 16) for real, _, is_v6 in rows) - 1, 0)
     instructions = (
         (0x20, 0, 0, accounts.IP_HEADER + 12),  # load the source address

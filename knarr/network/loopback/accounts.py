@@ -23,10 +23,11 @@ PASSWORD_BYTES = 16
 _NOBODY = "0.0.0.0", 0
 _CLIENT_STATES = "01", "04", "05"
 """The possible states of a client's socket, as codes in /proc/net/tcp: ESTABLISHED, FIN_WAIT1 and FIN_WAIT2."""
-_UNCONNECTED = "07"
+_CONNECTED, _UNCONNECTED = 1, 7
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
 _DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
-_DIAG_ANSWER = struct.Struct("=4xH10x8x16s40xII")
+_DIAG_ANSWER = struct.Struct("=IH10x4x2s2x16s40xII")
+_REQUEST, _DUMP, _DUMP_BYTES = 0x1, 0x300, 1 << 15
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
@@ -70,12 +71,36 @@ def find_receiver(destination: Endpoint, source: Endpoint | None = None) -> tupl
         _, inode, bound = _look_up(socket.IPPROTO_UDP, source or _NOBODY, destination) or (0, 0, b"?")
         return inode, not any(bound)
     inodes: dict[bytes, int] = {}
-    for table in ("udp6", "udp"):
-        with suppress(FileNotFoundError):  # the kernel has no IPv6
-            rows = procfs.sockets("self", table, _UNCONNECTED)
-            inodes |= {ip[-4:]: inode for ip, port, inode, _ in rows if port == destination[1] and not any(ip[:-6])}
+    for family in (socket.AF_INET6, socket.AF_INET):
+        rows = udp_sockets(family, is_connected=False)
+        inodes |= {ip[-4:]: inode for ip, port, inode in rows if port == destination[1] and not any(ip[:-6])}
     exact = inodes.get(socket.inet_aton(destination[0]))
     return (exact, False) if exact else (inodes.get(bytes(4), 0), bytes(4) in inodes)
+
+
+def udp_sockets(family: int, is_connected: bool) -> set[tuple[bytes, int, int]]:
+    """Return the local address, port and inode number of the host's connected or unconnected UDP sockets.
+
+    Linux's /proc/net/udp is not reliable for this, because it skips a row if an earlier socket is closed meanwhile.
+    """
+    state = _CONNECTED if is_connected else _UNCONNECTED
+    found: set[tuple[bytes, int, int]] = set()
+    if not _names_owners(socket.IPPROTO_UDP):
+        with suppress(FileNotFoundError):  # the kernel has no IPv6
+            rows = procfs.sockets("self", "udp" if family == socket.AF_INET else "udp6", f"{state:02}")
+            found.update(row[:3] for row in rows)
+        return found
+    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _REQUEST | _DUMP, 0, 0
+    with socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(_DIAG_REQUEST.pack(*header, family, socket.IPPROTO_UDP, 1 << state, b"", b"", b"", b"", 0, 0))
+        answers = b""
+        while True:
+            answers = answers or kernel.recv(_DUMP_BYTES)
+            size, kind, port, ip, _, inode = _DIAG_ANSWER.unpack(answers[: _DIAG_ANSWER.size].ljust(_DIAG_ANSWER.size))
+            if kind != _SOCK_DIAG_BY_FAMILY:  # the end of the list
+                return found
+            found.add((ip[:4] if family == socket.AF_INET else ip, int.from_bytes(port), inode))
+            answers = answers[size:]
 
 
 @functools.cache
@@ -101,11 +126,11 @@ def _look_up(protocol: int, first: Endpoint, second: Endpoint) -> tuple[int, int
     """
     ports = first[1].to_bytes(2), second[1].to_bytes(2)
     ips = socket.inet_aton(first[0]), socket.inet_aton(second[0])
-    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, 1, 0, 0
+    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _REQUEST, 0, 0
     request = _DIAG_REQUEST.pack(*header, socket.AF_INET, protocol, 2**32 - 1, *ports, *ips, 0, 2**64 - 1)
     with suppress(OSError), socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(request)
-        kind, local, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
+        _, kind, _, local, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
         return (uid, inode, local) if kind == _SOCK_DIAG_BY_FAMILY and inode else None
     return None
 
