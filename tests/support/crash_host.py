@@ -1,7 +1,6 @@
 """A host that can lose power: mount, network and pid namespaces, and an ext4 on a loop device for all its state."""
 
 import fcntl
-import hashlib
 import os
 import shutil
 import signal
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import docker
 
+from knarr.cri_runtime.pod.cgroup_parents import default_parent
 from knarr.cri_runtime.shim.supervisor import SPARE
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 from support.ptrace import USES_PTRACE
@@ -135,8 +135,11 @@ class Host:
         until(lambda: not subprocess.check_output(["losetup", "-j", self._image]))
 
     def _cgroups(self) -> list[Path]:
-        name = f"knarr-{hashlib.sha256(os.fsencode(self.disk / 'root')).hexdigest()[:8]}"
-        return [*Path("/sys/fs/cgroup").glob(name), *Path("/sys/fs/cgroup").glob(f"*/{name}")]
+        """The parent cgroups of the runtime of :meth:`start`, and of one that ``ctl`` has started on the disk."""
+        names = [default_parent(self.disk / root).lstrip("/") for root in ("root", "state/cri")]
+        return [
+            path for name in names for pattern in (name, f"*/{name}") for path in Path("/sys/fs/cgroup").glob(pattern)
+        ]
 
     def leaks(self) -> dict[str, list[str]]:
         """Return, by kind, the resources that a host without containers, pods, volumes and networks must not have."""
