@@ -16,7 +16,7 @@ help:
 	@echo 'make demo        install everything and run the demo'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
 	@echo 'make test        test every package; tests that this host cannot run are skipped'
-	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 45 minutes (root)'
+	@echo 'make test-rest   install system packages, and run the other tests of CI, in about an hour (root)'
 	@echo 'make test-races  repeat make test in random order beside busy processes; takes PART=rest, ROUNDS= and SEED='
 	@echo 'make test-fresh  run make demo and make test in a minimal Debian; takes ON=container, runner or no-userns (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
