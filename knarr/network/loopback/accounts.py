@@ -97,7 +97,7 @@ def udp_sockets(family: int, is_connected: bool) -> set[tuple[bytes, int, int]]:
         while True:
             answers = answers or kernel.recv(_DUMP_BYTES)
             size, kind, port, ip, _, inode = _DIAG_ANSWER.unpack(answers[: _DIAG_ANSWER.size].ljust(_DIAG_ANSWER.size))
-            if kind != _SOCK_DIAG_BY_FAMILY:  # the end of the list
+            if kind != _SOCK_DIAG_BY_FAMILY:  # the end of the list, or an error because the kernel has no IPv6
                 return found
             found.add((ip[:4] if family == socket.AF_INET else ip, int.from_bytes(port), inode))
             answers = answers[size:]
